@@ -1,4 +1,7 @@
 //! A published message, as a topic's log holds it and its readers share it.
+//!
+//! A message's *cause* is the push whose handler published it, or the idempotency key that the application gave it. A
+//! *duplicate* has the same cause as another message.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -47,6 +50,8 @@ impl Entry {
     const OVERHEAD_BYTES: usize = 224 + 40 * Self::FORMS;
 
     /// Creates the entry of message `id`, published to `topic` for the recipients `to`.
+    ///
+    /// The time and the age that `message` carries move into the entry.
     pub fn new(id: MessageId, topic: TopicName, to: Recipients, mut message: Message) -> Self {
         Self {
             id,

@@ -1,4 +1,10 @@
 //! Remembers, for topics that were removed as idle, up to which position their messages were dropped.
+//!
+//! A dead node is *retired* once positions no longer name it. Its messages are then in the *past*: positions count them
+//! by their times, under the pseudo-origin `PAST`.
+//!
+//! `DropPositions` has one position for each reason: `lost` (some session may have lacked the messages), `settled` (all
+//! known sessions had them) and `absent` (other nodes dropped them before they came here). `passed` covers all three.
 
 use std::collections::BTreeMap;
 
@@ -149,19 +155,20 @@ impl DropPositions {
         if position.get(PAST) > Seq::FIRST {
             return position.get(PAST) < self.past_end();
         }
-        // A position does not name the origins that were retired before it was made. This one is older.
+        // A position does not name the origins that were retired before it was made. So if it names one that was
+        // retired no later than the origin of `last`, it is older than that retirement, and lacks `last`.
         retired(last.origin).is_some_and(|last| {
             position.iter().filter_map(|(origin, _)| retired(origin)).any(|named| named <= last)
         })
     }
 
-    /// Records that other nodes have dropped this topic's messages below `before`, because all their readers had them.
+    /// Records that other nodes have dropped this topic's messages below `before`.
     ///
-    /// These messages count as `absent` here. Only those of retired nodes, which positions list under the pseudo-origin
-    /// `PAST`, count as `settled`: no reader misses them.
+    /// This node never got them, so they count as `absent`. Messages of retired nodes (`PAST`) count as `settled`
+    /// instead, because no reader misses them. `is_cut` remembers that the topic has dropped something.
     pub(crate) fn handle_dropped_elsewhere(&mut self, before: &Position) {
         self.forget_outdated_last(before.get(PAST));
-        // The past is kept by the same limits on all nodes. No reader that is there now waits for its beginning.
+        // All nodes keep retired nodes' messages by the same limits, so no present reader waits for the dropped ones.
         self.settled.advance(PAST, before.get(PAST));
         self.absent.merge(before);
         self.absent.forget(PAST);

@@ -29,6 +29,7 @@ impl Horizons {
         }
     }
 
+    /// A node counts as retired here if `applied` does not name it.
     pub(crate) fn renew(&mut self, applied: &Position, own: NodeId) {
         self.histories.renew(applied, own);
         self.others.renew(applied, own);

@@ -170,7 +170,8 @@ impl PublishedKeys {
                     place.clone(),
                     KnownKey { until, id, time, arrived_aged: false, was_here: false },
                 );
-                self.forget(2, now);
+                let at_most = 2;
+                self.forget(at_most, now);
             }
         }
         self.known.get_mut(&place)

@@ -3,6 +3,8 @@
 //!
 //! There is one log for each topic on each node, however many sessions read it. A reader keeps a cursor,
 //! which is a place in this node's order, and a [`Position`], which means the same on every node.
+//! An entry's `place` is its id in positions. `gone` says up to where messages were dropped: `lost` ones were unread,
+//! `settled` ones were read, and `absent` ones never came here. The node's `ledger` counts how each message ends.
 //!
 //! # Invariants
 //!
@@ -213,7 +215,7 @@ impl TopicLog {
         self.entries.len() < before
     }
 
-    /// Drops the oldest messages until the log keeps to its limits.
+    /// Drops the oldest messages as lost, until the log keeps to its limits of messages and of bytes.
     fn enforce_limits(&mut self, ledger: &mut Ledger) {
         let (messages, bytes) = self.capacity();
         while Threshold::TopicMessages.is_crossed_if(self.entries.len() > messages) {
@@ -283,19 +285,18 @@ impl TopicLog {
         }
     }
 
-    /// Drops the oldest messages that are no longer needed, except those that the history keeps. Returns whether any
-    /// were dropped.
+    /// Drops the oldest messages that are no longer needed, except those that the history keeps.
+    ///
     /// A message is no longer needed once all readers have it (`settled`, or `None` without readers), all nodes have it
-    /// (`stable`), and it is older than [`LogLimits::floor`]. A crowded log does not wait for that age. A message that
-    /// is still unread after `unread_for` is dropped as lost.
+    /// (`stable`), and it is older than [`LogLimits::floor`]. A log that is over half full does not wait for that age.
+    /// A message that is still unread after `unread_for` is dropped as lost.
     pub(in crate::proto) fn trim(
         &mut self,
         settled: Option<&Position>,
         stable: &Position,
         now: Instant,
         ledger: &mut Ledger,
-    ) -> bool {
-        let before = self.entries.len();
+    ) {
         let first_of_history = self.first_of_history();
         while !self.is_oldest_in_history(now)
             && let Some((_, entry)) = self.entries.front()
@@ -319,7 +320,6 @@ impl TopicLog {
             }
         }
         self.check();
-        self.entries.len() < before
     }
 
     /// Returns the place of the oldest message.

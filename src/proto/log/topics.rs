@@ -1,5 +1,8 @@
 //! The topics of a node.
 //!
+//! A *check* drops the messages of a topic that are no longer needed. A log's `gone` says up to where it has dropped
+//! messages, and moves to `forgotten` when an idle topic is closed. The `ledger` counts how each message ends.
+//!
 //! # Invariants
 //!
 //! 1. `keys_by_name` lists each topic in `slots`, and `private_topic_count` counts the private ones.
@@ -120,13 +123,13 @@ impl Topics {
             self.update_idle_order(key);
         }
         self.private_topic_count += usize::from(name.private_session().is_some());
-        self.change(key);
+        self.change(key); // This schedules the check.
         key
     }
 
     /// Takes the next topic to check for messages to drop. Topics whose history has expired come first, and then the
     /// `due_for_check` ones in the order of their keys. Returns `None` after the last one, and the next call starts
-    /// over. The caller must [settle](Self::settle) the topic afterwards.
+    /// over. The caller must end the check with [`settle`](Self::settle).
     pub(in crate::proto) fn next_due(&mut self, now: Instant) -> Option<TopicKey> {
         if let Some(&(_, key)) = self.history_expiries.first().filter(|(due, _)| *due <= now) {
             self.remove_history_only(key);
@@ -340,8 +343,8 @@ impl Topics {
         }
     }
 
-    /// Notes a session that reads a topic from `from` on, and that this node learns of only now. `is_here` is true if
-    /// this node owns it.
+    /// Records a session that reads a topic from `from` on, and that this node learns of only now. Later messages that
+    /// were dropped as read by all may have been for it too, so it gets a gap. `is_here` is true if this node owns it.
     pub(in crate::proto) fn note_late_reader(
         &mut self,
         key: TopicKey,

@@ -7,6 +7,10 @@
 //!
 //! A message that was handed out is not acknowledged yet. The transport requests a mark, has its client
 //! confirm the mark in whatever way it can, and then acknowledges it. At most one mark is outstanding.
+//!
+//! A reader's `given` is the position that was handed to the transport, and its `until` is where the session left the
+//! topic. A reader is *held* while it waits for an access check, and *lent* while it reads from a `LiveTopic`, without
+//! the core's lock. `unmarked` means that something was handed out since the last mark.
 
 mod reader;
 

@@ -1,5 +1,7 @@
 //! All attachments of a node: which session has one, which read a topic, and which must be woken.
 //!
+//! A topic's `direct` readers read under the core's lock. Its `lent` ones read from a `LiveTopic`, which has its own.
+//!
 //! # Invariants
 //!
 //! 1. A session has at most one attachment.

@@ -63,7 +63,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Returns whether there is nothing to write.
+    /// Returns whether there is nothing to write: no message, gap, acknowledgement or presence, and neither of the
+    /// signals `hurry` and `shows_life`.
     pub fn is_empty(&self) -> bool {
         let has_messages = !self.entries.is_empty() || !self.gaps.is_empty();
         !has_messages

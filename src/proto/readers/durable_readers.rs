@@ -81,19 +81,23 @@ impl DurableReaders {
         }
     }
 
-    /// Lowers `settled`, the position up to which other readers have read a topic, to the position that all exclusive
-    /// subscriptions of the topic have handled.
+    /// Returns the position before which a topic's messages may be dropped, or `None` if the topic has no readers.
+    ///
+    /// `read_by_others` is that position for all other readers. It is lowered to what each exclusive subscription has
+    /// handled. Their positions may come from other nodes, so each is first adjusted for the nodes that are retired
+    /// here.
     pub(crate) fn hold(
         &self,
         topic: &TopicState,
         origins: &Origins,
-        mut settled: Option<Position>,
+        read_by_others: Option<Position>,
     ) -> Option<Position> {
+        let mut read_by_all = read_by_others;
         for mut handled in self.of(&topic.name).cloned() {
             topic.log.translate(&mut handled, origins);
-            settled.get_or_insert_with(|| handled.clone()).meet(&handled);
+            read_by_all.get_or_insert_with(|| handled.clone()).meet(&handled);
         }
-        settled
+        read_by_all
     }
 
     /// Returns the positions of the subscriptions to a topic.

@@ -1,8 +1,11 @@
 //! The progress reports of a peer that refer to operations which have not arrived yet.
 //!
-//! Reports overtake journals all the time, and most wait for less than a beat. Those stay in a short queue. Each
-//! further one is listed under the operation that it waits for, so an operation costs the same however many reports
-//! wait.
+//! Reports overtake journals all the time, and most wait for less than one batch interval. Those stay in a short queue.
+//! Each further one is listed under the operation that it waits for, so an operation costs the same however many
+//! reports wait.
+//!
+//! A report says how far a peer's sessions have read one topic. Its `as_of` covers the operations that the peer knew
+//! when it made the report.
 //!
 //! # Invariants
 //!

@@ -8,6 +8,9 @@
 //! Only the usual case is decided here: a reader gets the next messages, which are all for it. In any other
 //! case, [`read`](LiveTopic::read) refuses, and the core decides.
 //!
+//! A *loan* is one reader's stay in a live topic. The *driver* is the code that calls the core: the hub, or a
+//! simulation.
+//!
 //! # Invariants
 //!
 //! 1. `messages` is the part of the topic's log from the start of the oldest loan to the end. So it keeps no

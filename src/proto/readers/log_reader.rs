@@ -1,4 +1,7 @@
 //! The one step with which sessions and subscriptions read a topic's log, and learn of gaps.
+//!
+//! `given` covers the messages that the reader has received, or does not need. An entry's `place` is the id under which
+//! positions list it.
 
 use std::sync::Arc;
 

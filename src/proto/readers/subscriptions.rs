@@ -2,8 +2,11 @@
 //!
 //! A subscription reads the same logs as sessions do, at its own speed. It reads in rounds. A round has the
 //! messages that this node had when the round began, topic by topic. Once a round is over, the subscription
-//! has everything before `goal`, in all its topics. So one [`Position`] describes how far it has read, however
+//! has everything before `round_end`, in all its topics. So one [`Position`] describes how far it has read, however
 //! many topics it has.
+//!
+//! Of all *exclusive* subscriptions with one name, only the *active reader* gets messages. The others are standbys. The
+//! cluster keeps their common position, `handled`, in a replicated *record*.
 //!
 //! # Invariants
 //!
@@ -193,12 +196,9 @@ impl Subscriptions {
         }
         if !before.lacks_cluster_record || before.handled != from {
             let is_waiting = subscription.is_waiting;
-            *subscription = Subscription::new(
-                subscription.topics.clone(),
-                &StartAt::Position(from),
-                replica,
-                None,
-            );
+            let (topics, time_of_day) = (subscription.topics.clone(), None);
+            *subscription =
+                Subscription::new(topics, &StartAt::Position(from), replica, time_of_day);
             subscription.is_waiting = is_waiting;
         }
         let handled = subscription.given.clone();
@@ -349,11 +349,9 @@ impl Subscriptions {
         topic: TopicKey,
         replica: &Replica,
     ) -> Option<Position> {
-        self.durable.hold(
-            replica.topics().get(topic),
-            replica.origins(),
-            self.read_by_all(topic, replica),
-        )
+        let topic_state = replica.topics().get(topic);
+        let read_by_others = self.read_by_all(topic, replica);
+        self.durable.hold(topic_state, replica.origins(), read_by_others)
     }
 
     /// Wakes all subscribers that wait.
@@ -364,8 +362,8 @@ impl Subscriptions {
         }
     }
 
-    /// Lowers `settled`, the position up to which all sessions have a topic's messages, to what all
-    /// subscriptions have read.
+    /// Returns the position before which a topic's messages may be dropped. That is `settled`, up to which all sessions
+    /// have read, lowered to what this node's subscriptions have read.
     ///
     /// `None`, as argument or as result, means that no reader needs any message of the topic.
     pub(in crate::proto) fn hold(
@@ -375,8 +373,8 @@ impl Subscriptions {
         mut settled: Option<Position>,
     ) -> Option<Position> {
         for subscription in self.of(key, name).iter().filter_map(|id| self.all.get(id)) {
-            if let Some(held) = subscription.needs_from(key) {
-                settled.get_or_insert_with(|| held.clone()).meet(held);
+            if let Some(needed_from) = subscription.needs_from(key) {
+                settled.get_or_insert_with(|| needed_from.clone()).meet(needed_from);
             }
         }
         settled

@@ -15,6 +15,9 @@ use crate::{
 
 impl Replica {
     /// Returns what has become of a session's keyed push.
+    ///
+    /// The answer may be gone while the inbox still knows the push. A marker key in the inbox then shows whether the
+    /// push had failed.
     #[cfg(any(feature = "grpc", feature = "socketio"))]
     pub(crate) fn outcome(&self, session: SessionId, key: &PushKey, now: Instant) -> PushOutcome {
         let known = self.sessions.get(&session).filter(|known| known.inbox.has(key, now));

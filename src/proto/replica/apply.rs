@@ -1,4 +1,8 @@
 //! The effect of each operation on the replica.
+//!
+//! A *stamp* orders decisions about a session: the higher one wins. A *tombstone* is what is kept of a closed session.
+//! A member that has left still gets the messages before its `until`. Once it has them, it *departs*: its membership is
+//! removed. `changes` queues what the core must react to.
 
 use std::{sync::Arc, time::Instant};
 
@@ -362,7 +366,8 @@ impl Replica {
             self.topics.get_mut(key).dismiss(id);
         }
         self.people.remove(session.holder.principal.as_ref(), id);
-        self.change_owner(Some(session.claim.node), None);
+        let next_owner = None;
+        self.change_owner(Some(session.claim.node), next_owner);
         let owner = owner.unwrap_or(session.claim.node);
         self.changes.push_back(Change::Closed { session, owner, reason, topics });
     }

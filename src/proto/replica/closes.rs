@@ -3,6 +3,9 @@
 //! A node closes a session when all pushes that it knows are handled. Another node may have accepted more meanwhile,
 //! above all in a partition. So a close names the operations that its node knew. A node that has further pushes keeps
 //! the session until a later close covers those, too.
+//!
+//! A push is *open* until it is handled. A *tombstone* is what is kept of a closed session. A *pause* is a time in
+//! which this node did not run, and `known_before_pause` covers the operations that it had before the last one.
 
 use std::{collections::btree_map::Entry, time::Instant};
 
@@ -163,7 +166,8 @@ impl Replica {
         if self.owner(id) == Some(own) && self.try_keep_uncovered_pushes(id, is_known) {
             self.defer_close(id, own, CloseReason::Other);
         } else {
-            self.remove_session(id, None, CloseReason::Other);
+            let notifying_node = None; // The session's owner notifies the handler.
+            self.remove_session(id, notifying_node, CloseReason::Other);
         }
     }
 

@@ -6,6 +6,9 @@
 //!
 //! A dead node of which no operation was applied is forgotten without a trace, as if it had never been heard of. So
 //! a retired origin that `known` does not name has a journal whose end is no longer remembered, and never an empty one.
+//!
+//! `applied` covers the operations that this node has applied, without retired origins. `known` also names recently
+//! retired ones. `elsewhere` has the origins that peers have retired, and this node has not yet.
 
 use std::{
     collections::{BTreeSet, VecDeque},

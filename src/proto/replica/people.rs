@@ -30,6 +30,8 @@ impl People {
         self.0.range((from, Bound::Unbounded)).next().map(|(principal, _)| principal)
     }
 
+    /// Returns the sessions of a user. The set is sorted by user, so they are the range from the lowest id to the
+    /// highest.
     pub(in crate::proto) fn sessions_of(
         &self,
         principal: &Principal,

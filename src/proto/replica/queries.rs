@@ -66,9 +66,11 @@ impl Replica {
         key.is_some_and(|key| self.topics().get(key).log.is_withdrawn(id))
     }
 
-    /// Returns the epoch with which this node stamps a join or a leave. Within one epoch, the
-    /// decision of the node with the higher id wins. So if such a node made the last decision, this
-    /// node uses the next epoch.
+    /// Returns the epoch for a join or a leave of `topic` that this node decides, so that it wins over all known ones.
+    /// Returns `None` if the session is unknown.
+    ///
+    /// Within one epoch, the decision of the node with the higher id wins. So if such a node made the last decision,
+    /// this node uses the next epoch.
     pub(in crate::proto) fn epoch_for(
         &self,
         session: SessionId,

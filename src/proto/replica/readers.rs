@@ -22,6 +22,9 @@ impl Replica {
     }
 
     /// Calls `act` with the topics and with the positions of their readers, which it needs to drop messages.
+    ///
+    /// The readers of a topic are its sessions, this node's subscriptions, and the cluster's exclusive subscriptions.
+    /// Each `hold` lowers the position to what those subscriptions have read. `stable` is what all nodes have stored.
     pub(in crate::proto) fn with_readers<T>(
         &mut self,
         subscriptions: &Subscriptions,
@@ -32,7 +35,8 @@ impl Replica {
         let readers = Readers {
             stable,
             settled: &|key, topic| {
-                let read = subscriptions.hold(key, &topic.name, settled(topic, early));
+                let read_by_sessions = settled(topic, early);
+                let read = subscriptions.hold(key, &topic.name, read_by_sessions);
                 subscriptions.durable.hold(topic, origins, read)
             },
             only_reader: &|topic| only_reader(topic, sessions),

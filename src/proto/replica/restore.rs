@@ -3,6 +3,9 @@
 //! Until all parts are merged, `applied` and `known` stay unchanged, so that this node never reports having what it
 //! lacks. In the meantime, no operation of another node may be applied, and no origin may be forgotten: only `applied`
 //! distinguishes a message of the snapshot from one that was here before.
+//!
+//! A snapshot's `view` is the position that covers all operations which its sender knew. `news` is that position
+//! without the nodes that are retired here. A *record* is a small named value that all nodes replicate.
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map},
@@ -124,7 +127,8 @@ impl Replica {
                 self.merge_session(state, &restoring.view, now);
             }
             SnapshotPart::Closed { session, closed } => {
-                self.apply_close(session, closed, None, now)
+                let knew = None; // This kind of close does not say which pushes it covers.
+                self.apply_close(session, closed, knew, now)
             }
             SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
                 self.merge_close(session, closed, knew, handled, now);
@@ -202,7 +206,8 @@ impl Replica {
         self.apply_record(name, record);
     }
 
-    /// Returns whether a message of a snapshot is new here.
+    /// Returns whether a message of a snapshot is new here: this node has not applied it, and does not keep it as a
+    /// message of a retired node. `is_past` means that the sender has retired the message's origin.
     fn lacks(&self, entry: &Entry, restoring: &SnapshotMerge) -> bool {
         let origin = entry.id.origin;
         // Skip the messages of an origin that was retired when the merge began. If it has come back since, they
@@ -259,7 +264,7 @@ impl Replica {
         self.report_missing(topic, missing);
     }
 
-    /// Records the messages that the sender dropped as settled, except those that this node has applied.
+    /// Records that the sender has dropped a topic's messages before `passed`, except those that this node has applied.
     fn restore_dropped(&mut self, topic: &TopicName, passed: Position) {
         let missing = self.not_applied(passed);
         if missing != Position::new() {
@@ -348,8 +353,8 @@ impl Replica {
         changes.extend(news.map(|push| Change::Pushed { session, key: push.key.clone() }));
     }
 
-    /// Removes the sessions that the snapshot lacks although its sender knew their claims. Other
-    /// sessions that it lacks are merged with an empty inbox.
+    /// Removes the sessions that the snapshot lacks although its sender knew their claims. Other sessions that it lacks
+    /// are merged with an empty inbox. `named` has the snapshot's sessions, in ascending order.
     fn drop_absent(&mut self, named: &[SessionId], view: &Position, now: Instant) {
         let mut named = named.iter().peekable();
         let mut gone = Vec::new();
@@ -375,7 +380,8 @@ impl Replica {
     }
 }
 
-/// Returns the effect of the decision that a record stands for, if it stands for one.
+/// Returns the effect of the decision that the record `name` stands for, made by the node `by`: a topic was resumed, or
+/// a session or user was dismissed. Returns `None` for any other record.
 fn decision_of(name: &str, by: NodeId) -> Option<Change> {
     match name.strip_prefix(RESUMED) {
         Some(topic) => TopicName::parse_any(topic).map(Change::Resumed),

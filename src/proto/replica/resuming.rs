@@ -1,4 +1,7 @@
 //! Where a reader continues that comes back with a position. When in doubt, it gets a gap.
+//!
+//! A dead node is *retired* once positions no longer name it. Its messages are then in the *past*: positions count them
+//! by their times, under the pseudo-origin `PAST`.
 
 use super::Replica;
 use crate::{
@@ -12,6 +15,10 @@ impl Replica {
     ///
     /// Also returns a gap if the client may have missed messages of which the topic's log has no trace. If the log
     /// knows of the dropped messages, its reader reports the gap, and none is returned here.
+    ///
+    /// There are four signs of such a miss. The client names no node that this cluster knows (`is_adrift`), or
+    /// operations of a dead node that never arrived here. Or it lacks dropped messages of retired nodes, or of a
+    /// forgotten topic.
     pub(crate) fn resume_point(
         &self,
         topic: &TopicName,
@@ -26,7 +33,8 @@ impl Replica {
         let mut position = self.place_in(topic, &received);
         self.translate_in(topic, &mut position); // The join does that, and may hide a loss from the log.
         let gone = self.topics.gone(topic);
-        if gone.is_some_and(|gone| !position.includes(&gone.passed())) {
+        let is_gap_in_log = gone.is_some_and(|gone| !position.includes(&gone.passed()));
+        if is_gap_in_log {
             return (position, None);
         }
         let is_missed = is_adrift
@@ -52,6 +60,7 @@ impl Replica {
         position
     }
 
+    /// Returns whether the log of `topic` keeps a message that `position` does not cover.
     pub(in crate::proto) fn has_messages_after(
         &self,
         topic: &TopicName,

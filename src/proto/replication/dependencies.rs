@@ -1,5 +1,8 @@
 //! The order between journals. An [`Op::Follows`] says that the next operations of its node depend on an operation of
 //! another one. They are postponed until that is applied, or is given up.
+//!
+//! An operation is *in doubt* if it says that a push is handled, while this node has given up on an operation that its
+//! journal depends on. It is set aside, so that the push stays open.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -54,7 +54,8 @@ impl Disk {
         self.recorder.as_ref().is_none_or(Recorder::is_idle)
     }
 
-    /// Takes the next records to write, and a checkpoint if one is due. `journal` is the end of this node's journal.
+    /// Takes the next records to write, and a checkpoint if one is due: a snapshot of everything, which replaces the
+    /// older records. `journal` is the end of this node's journal. Returns `None` without a store, or without work.
     pub(crate) fn poll_work(
         &mut self,
         replica: &Replica,
@@ -64,7 +65,8 @@ impl Disk {
         self.recorder.as_mut()?.poll(journal, || {
             self.checkpoints_made += 1;
             self.uptime.handle_checkpoint(now);
-            Snapshot::new(replica, self.checkpoints_made, &Position::new(), now)
+            let nothing_stored = Position::new(); // A checkpoint leaves out no message.
+            Snapshot::new(replica, self.checkpoints_made, &nothing_stored, now)
         })
     }
 

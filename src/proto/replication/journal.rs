@@ -179,7 +179,8 @@ impl Tails {
         self.0.values()
     }
 
-    /// Appends an applied operation to its origin's tail.
+    /// Appends an applied operation to its origin's tail. If it is not that tail's next one, the tail starts anew with
+    /// it, because a tail has no holes.
     pub(in crate::proto) fn push(
         &mut self,
         id: MessageId,

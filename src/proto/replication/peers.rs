@@ -1,4 +1,8 @@
 //! A node's peers: which are alive and linked, what each has stored, and which lanes have something to send.
+//!
+//! A *lane* is one of the queues of a link, such as `Journal` or `Progress`. Listing it in `lanes_due` wakes its
+//! sender. A peer's `have` is the position that it has reported as stored. A *report* says how far this node's sessions
+//! have read one topic.
 
 mod detours;
 mod journals;
@@ -107,6 +111,9 @@ impl Peers {
 
     /// Merges the position that a peer reports as stored. Returns the peer's previous position, or `None` if the report
     /// is ignored because it names too many origins.
+    ///
+    /// The new position may also end a snapshot for that peer, let waiting operations go out, and confirm copies of
+    /// this node's operations.
     pub(crate) fn handle_have(
         &mut self,
         node: NodeId,

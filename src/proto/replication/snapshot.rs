@@ -8,6 +8,7 @@
 //! - the kept messages of every origin that the receiver lacks;
 //! - which messages topics have lost, which were withdrawn, and which topics are closed.
 //!
+//! A snapshot's `view` is the position that covers all operations which its sender knew.
 //! A snapshot replaces the operations of all journals before its `view`, and the journals continue
 //! from there. The receiver applies all of it or nothing. If a node knew sessions without their
 //! messages, no journal could pass its knowledge on to other nodes.

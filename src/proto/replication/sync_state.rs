@@ -13,6 +13,8 @@
 //!
 //! A node that is in doubt for both reasons [is returning](SyncState::is_returning), and fails its health check. A new
 //! link alone does not do that, or all nodes would fail it when a partition heals.
+//!
+//! A *pause* is a time in which this node did not run. A peer's *backlog* is what it had when its link began.
 
 mod minority;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has a start"))]

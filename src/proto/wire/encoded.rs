@@ -382,7 +382,7 @@ impl Deref for HeadBytes {
 pub(super) struct Head(pub(super) Vec<u8>);
 
 impl Head {
-    /// Ends the frame of an inbox with its ages and kept answers, which earlier versions skip.
+    /// Ends the frame of an inbox with the ages and the kept answers of its pushes, which earlier versions skip.
     fn ages_and_answers(self, memory: &crate::proto::InboxMemory) -> Encoded {
         let (ages, answers) = (&memory.ages, &memory.answers);
         if answers.is_empty() {
@@ -475,8 +475,8 @@ impl Head {
         head
     }
 
-    /// Ends the frame of a published message: its topic, recipients and cause, then its time and age unless they are 0.
-    /// `Everyone`, the usual recipients, is written by hand as `[0, []]`.
+    /// Ends the frame of a message: its topic, recipients and `cause` (the push or the key that published it), then its
+    /// time and age unless they are 0. `Everyone`, the usual recipients, is written by hand as `[0, []]`.
     fn published(
         self,
         topic: &TopicName,
@@ -506,7 +506,7 @@ impl Head {
         }
     }
 
-    /// Appends the state of a session, and its attributes, claims and choices if there are any.
+    /// Appends a session's state, then its attributes, user's claims and each membership's `Choice`, if there are any.
     fn session(self, state: &SessionState) -> Self {
         let head = self.array(state);
         let claims = state.session.holder.principal.as_ref().and_then(Principal::claims_json);

@@ -1,4 +1,8 @@
 //! Decoding of the frames that peers send.
+//!
+//! `header.read` takes the header's next MessagePack array. `read_optional` takes one that earlier versions do not
+//! send. A message's *cause* is the push whose handler published it, or the idempotency key that the application gave
+//! it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -293,6 +297,8 @@ fn read_dismissal(header: &mut Header<'_>) -> Result<Op, WireError> {
 }
 
 /// Decodes a part of a snapshot, after the snapshot's number and the part's index.
+///
+/// Several kinds of parts share `SNAPSHOT_LOST`, and differ in the arrays that follow. The last arm is for a message.
 fn read_part(
     kind: u8,
     header: &mut Header<'_>,
@@ -358,7 +364,8 @@ fn read_part(
             let mut entry = Entry::new(id, topic.clone(), to, message).caused_by(cause);
             let is_duplicate;
             (entry.time, entry.age, entry.is_past, is_duplicate) = kept.unwrap_or_default();
-            let entry = Arc::new(if is_duplicate { entry.emptied(true) } else { entry });
+            let keeps_original = true;
+            let entry = Arc::new(if is_duplicate { entry.emptied(keeps_original) } else { entry });
             SnapshotPart::Message { topic, entry }
         }
     })

@@ -516,7 +516,8 @@ impl FromNode {
     }
 }
 
-/// Returns the message in a frame, if there is one.
+/// Returns the message of a frame, from its field `message` (`text`) or `binary` (Base64), or `None` if it has neither.
+/// A frame with both is invalid.
 fn message_of(
     text: Option<String>,
     binary: Option<String>,

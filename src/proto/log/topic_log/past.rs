@@ -6,6 +6,8 @@
 //! Nodes retire an origin at different moments, and tokens outlast that. So a position from elsewhere is
 //! [translated](TopicLog::translate) for the log that it is used in.
 //!
+//! `gone` records up to where the log has dropped messages. An entry's `place` is the id under which positions list it.
+//!
 //! # Invariants
 //!
 //! 1. A position with the number `t` for `PAST` also has each earlier message of the dead origins that it does not
@@ -89,11 +91,12 @@ impl TopicLog {
     /// The retirement advances the `PAST` entry of positions beyond the times of the messages of `origin`. That entry
     /// also covers the earlier messages of each dead node that a position does not name.
     pub(in crate::proto) fn origins_before(&self, origin: NodeId) -> BTreeSet<NodeId> {
-        let Some(passed) = self.times_passed_by(origin) else { return BTreeSet::new() };
+        let Some(hidden_times) = self.times_passed_by(origin) else { return BTreeSet::new() };
         let kept = self.iter().map(|entry| (entry.id, entry.time));
-        let kept = kept.take_while(|(_, time)| time.seq() < passed.end || self.may_be_unsorted());
+        let kept =
+            kept.take_while(|(_, time)| time.seq() < hidden_times.end || self.may_be_unsorted());
         let lost = self.gone.last.iter().filter(|&(id, _)| self.lost().get(id.origin) > Seq::FIRST);
-        let earlier = kept.chain(lost).filter(|(_, time)| passed.contains(&time.seq()));
+        let earlier = kept.chain(lost).filter(|(_, time)| hidden_times.contains(&time.seq()));
         earlier.map(|(id, _)| id.origin).filter(|&other| other != origin).collect()
     }
 
@@ -150,6 +153,9 @@ impl TopicLog {
     /// message's number is its time. All other records of these nodes are removed.
     ///
     /// Returns the number to which each reader's `PAST` entry must advance, so that it covers what the reader had.
+    ///
+    /// A history that has dropped messages of these nodes records that under `PAST` too, so that a reader from before
+    /// its first kept message still gets a gap.
     pub(in crate::proto) fn retire(&mut self, origins: &[NodeId]) -> Seq {
         let mut reached = Seq::FIRST;
         let has_any = self.end_of_all(origins) > Seq::FIRST;
@@ -202,6 +208,9 @@ impl TopicLog {
     ///
     /// Positions differ because nodes retire a dead origin at different moments. Before that, a position names the
     /// origin. Afterwards, it covers the origin's messages by their times, in its entry for the pseudo-origin `PAST`.
+    ///
+    /// There are two steps. First, dead origins that only the position's maker had retired are added to it by name.
+    /// Then its `PAST` entry is moved, so that it covers what it had of the origins that only this node has retired.
     pub(in crate::proto) fn translate(&self, position: &mut Position, origins: &Origins) {
         let past = position.get(PAST);
         // Without a history, messages move to the past only once all readers have them.

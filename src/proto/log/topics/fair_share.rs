@@ -9,6 +9,9 @@
 //!    topic.
 //!
 //! Only the first kind frees a topic. A new topic is refused only if no topic is of that kind.
+//!
+//! `Readers::settled` returns the position that all readers of a topic have reached, and `stable` is what all nodes
+//! have stored. `release` drops only messages that both cover. `shrink` drops any, as lost.
 
 use std::collections::{BTreeMap, BinaryHeap};
 
@@ -57,8 +60,8 @@ impl Topics {
         }
     }
 
-    /// Empties the least recently used topic whose messages nobody waits for. The caller must
-    /// [settle](Self::settle) it, which closes it.
+    /// Empties the least recently used topic whose messages nobody waits for. The caller must close it with
+    /// [`settle`](Self::settle).
     ///
     /// Returns that topic. Returns `None` if no topic without sessions is left, or after `MAX_SKIPPED` topics whose
     /// messages a subscription still needs.
@@ -76,8 +79,9 @@ impl Topics {
                 skipped += 1;
                 continue;
             }
-            self.release(key, None, readers.stable, 0);
-            self.shrink(key, 0); // What remains has not reached all nodes yet. Their journals still bring it.
+            let (no_readers, kept_bytes) = (None, 0);
+            self.release(key, no_readers, readers.stable, kept_bytes);
+            self.shrink(key, kept_bytes); // What remains has not reached all nodes yet. Their journals still bring it.
             return Some(key);
         }
         None
@@ -110,7 +114,8 @@ impl Topics {
         if self.bytes() > limit_bytes {
             let Shares { people, shared: mut shares } = self.shares(readers);
             shares.extend(people);
-            self.drop_largest(shares, (limit_bytes, 0), readers, &mut shrunk);
+            let spared_bytes = 0;
+            self.drop_largest(shares, (limit_bytes, spared_bytes), readers, &mut shrunk);
         }
         shrunk.sort_unstable();
         shrunk.dedup();

@@ -1,4 +1,7 @@
 //! Applies the retirement of origins to all topics, and computes positions that include the past.
+//!
+//! A dead node is *retired* once positions no longer name it. Its messages are then in the *past*: positions count them
+//! by their times, under the pseudo-origin `PAST`.
 
 use std::{cell::LazyCell, sync::Arc};
 

@@ -38,6 +38,8 @@ impl TopicState {
 
     /// Returns whether a member has left and needs nothing more: it has received everything that it
     /// was still to get, or was notified of a gap. `applied` is what this node has seen.
+    ///
+    /// `until` is the position at which the member left. This node must have applied everything before it.
     fn is_over(&self, session: SessionId, member: &Membership, applied: &Position) -> bool {
         let Some(until) = &member.until else {
             return false;
@@ -72,7 +74,8 @@ impl TopicState {
         !self.leaving.is_empty()
     }
 
-    /// Adds a membership, or merges `member` into the known one.
+    /// Adds a membership, or merges `member` into the known one. Lists the session in `leaving` if it has left the
+    /// topic, which the membership's `until` shows.
     pub(in crate::proto) fn admit(&mut self, session: SessionId, member: Membership) {
         let has_left = match self.members.get_mut(&session) {
             Some(here) => {

@@ -1,4 +1,7 @@
 //! [`Reader`]: how an attachment reads the log of one topic.
+//!
+//! `until` is the position at which the session left the topic, if it has. An entry's `Relevance` says whether it is a
+//! new message, one that the client has, or a stand-in for lost ones (`Gap`).
 
 use std::sync::Arc;
 
@@ -69,7 +72,7 @@ impl Reader {
         batch: &mut Batch,
     ) -> ReadOutcome {
         let mut has_skipped = false;
-        let given = batch.entries.len();
+        let entries_before = batch.entries.len();
         let is_withdrawn = self.until.as_ref().is_some_and(|until| *until == Position::new());
         if is_withdrawn
             || self.log.cursor == topic.log.end() && self.log.given.includes(topic.log.lost())
@@ -95,7 +98,7 @@ impl Reader {
                     next.relevance = Relevance::Gap;
                 }
             }
-            if next.relevance == Relevance::Gap && batch.entries.len() > given {
+            if next.relevance == Relevance::Gap && batch.entries.len() > entries_before {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
             }

@@ -1,4 +1,11 @@
 //! One subscription: how far it has read, and its rounds.
+//!
+//! A *round* is one pass over the topics that have `grown`. `given` covers what the subscriber has received, and a
+//! log's `gone` what the log has dropped. `PAST` is the entry of a position that covers the messages of all retired
+//! nodes.
+//!
+//! Of all *exclusive* subscriptions with one name, only the *active reader* gets messages. The others are standbys. The
+//! cluster keeps their common position, `handled`, in a replicated *record*.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -286,6 +293,9 @@ impl Subscription {
     }
 
     /// Appends one topic's gaps and messages to `read`. Puts the reader back into the round if the budget ends first.
+    ///
+    /// A message is skipped if it is only for named sessions, or if it is a duplicate: one with the same cause, the
+    /// push that published it, was delivered recently.
     fn read_topic(
         &mut self,
         key: TopicKey,
@@ -342,7 +352,7 @@ impl Subscription {
     /// Returns `None` if the subscription needs none.
     pub(super) fn needs_from(&self, topic: TopicKey) -> Option<&Position> {
         match &self.exclusive {
-            // The record of the subscription holds its messages.
+            // For a standby, the position in the cluster's record keeps the messages.
             Some(exclusive) if !exclusive.is_active_reader && !exclusive.lacks_cluster_record => {
                 None
             }

@@ -3,6 +3,8 @@
 //!
 //! The third node may have no link to it either. So each round uses another third node, and the rounds cycle through
 //! all topics.
+//!
+//! A *detour* is such a relayed frame. A *report* says how far this node's sessions have read one topic.
 
 use super::Peers;
 use crate::{
@@ -35,7 +37,7 @@ impl Peers {
         if topics.is_empty() {
             *topics = replica.topics().keys();
         }
-        // Every other round leaves all room to the topics that are settled only here.
+        // The rounds in between leave all room to topics whose readers seem done here. That peer may not know it yet.
         if *round % 2 == 1 && topics.len() <= replica.topics().len() {
             topics.extend(unsettled);
         }

@@ -3,6 +3,10 @@
 //! A busy node sends a message at once only to the peers whose clients or subscriptions read it, and to those that keep
 //! its [copies](crate::proto::replication::copies). The others get it [in a
 //! batch](crate::proto::replication::batching). A peer confirms at once only what it is asked to confirm.
+//!
+//! A *lane* is one of the queues of a link, such as `Journal` or `Progress`. Listing it in `lanes_due` wakes its
+//! sender. A peer's `have` is the position that it has reported as stored. Its `sending` says which operation of each
+//! journal it gets next.
 
 use std::{
     ops::Bound::{Excluded, Unbounded},

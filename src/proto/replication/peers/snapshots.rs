@@ -5,6 +5,9 @@
 //! A new node lacks the start of every journal, and one snapshot replaces them all. So only the node with the
 //! lowest id sends one at once: the donor. The new node also requests its missing operations from the donor. The
 //! others follow one by one if that takes too long, because the donor may not reach the new node.
+//!
+//! A snapshot's `view` covers all operations that its sender knew. A peer's `have` is the position that it has reported
+//! as stored, and its `offer` describes the last snapshot that was queued for it.
 
 use std::time::{Duration, Instant};
 
