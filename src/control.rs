@@ -246,6 +246,7 @@ impl Control {
         if secret.len() < MIN_TOKEN_BYTES {
             self.first_error.get_or_insert(ControlError::WeakToken);
         }
+        // Only operators' tokens have a role. The others are for publishing or metrics.
         let same = Token::find(&self.tokens, secret);
         if same.is_some_and(|same| same.role.is_none() || token.role.is_none()) {
             self.first_error.get_or_insert(ControlError::SharedToken);
@@ -350,9 +351,11 @@ impl Node {
         let tls = tls.transpose().map_err(ControlError::Tls)?;
         let service =
             responder(service::router(self, control, &Base::default(), max_connections()));
-        let slots = self.slots().for_control(max_connections());
+        let connection_limit = self.slots().for_control(max_connections());
+        // A limit of 0 streams disables HTTP/2.
         let limits = HttpLimits { streams: 0, ..HttpLimits::default() };
-        self.serve_to("operators", listener, service, tls.as_deref(), &slots, limits).await?;
+        self.serve_to("operators", listener, service, tls.as_deref(), &connection_limit, limits)
+            .await?;
         Ok(())
     }
 

@@ -317,10 +317,12 @@ impl Node {
         let Inner { hub, mesh, clients, ended, lost_messages, .. } = &*self.inner;
         let steps = async {
             hub.end_attachments(&Close::new(CloseCode::GoingAway, "the node is shutting down"));
+            // Exclusive subscriptions get no further message, but may finish the ones that they handle.
             hub.with(|core, _| core.end_exclusives());
             let step_end = clock::now() + SHUTDOWN_STEP;
-            // A push that begins late would still run when its next owner begins it.
-            let stopping = async {
+            // Halfway through the wait for the clients' tasks, begin no more pushes. One that began later could
+            // still be running when the session's next node begins it too.
+            let stop_beginning_pushes = async {
                 tokio::time::sleep(SHUTDOWN_STEP / 2).await;
                 hub.with(|core, _| PushScheduler::stop(core));
                 std::future::pending().await
@@ -328,7 +330,7 @@ impl Node {
             tokio::select! {
                 biased;
                 () = clients.shutdown(SHUTDOWN_STEP) => {}
-                () = stopping => {}
+                () = stop_beginning_pushes => {}
             }
             if let pushes @ 1.. = hub.runs() {
                 warn!(
@@ -340,6 +342,7 @@ impl Node {
             let not_handed_over = mesh.leave(SHUTDOWN_STEP, end).await;
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;
+            // Count what may be lost. A store that has closed properly loses nothing.
             let messages = match self.store_state() {
                 None => not_handed_over.max(self.report_stranded_pushes()),
                 Some(StoreState::Closed) => 0,

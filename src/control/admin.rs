@@ -343,7 +343,7 @@ impl DashboardMetrics {
         let usage = node.report().usage;
         let mut metrics =
             Self { broadcasters: usage.topics, kept_messages: usage.messages, ..Self::default() };
-        let (reports, _) = node.gather(&OperatorRequest::Node).await;
+        let (reports, _unanswered) = node.gather(&OperatorRequest::Node).await;
         reports.iter().for_each(|report| metrics.add(report));
         metrics
     }

@@ -51,7 +51,8 @@ pub(super) fn routes(base: &str) -> Router<SharedState> {
     routes.route("/api/v1/openapi.json", get(async move || Json(api)))
 }
 
-/// Completes the OpenAPI description of the API below `base`.
+/// Completes the OpenAPI description of the API below `base`: adds the server's path and the bearer token, and gives
+/// each route a unique id and the error response that all routes share.
 fn describe(api: &mut utoipa::openapi::OpenApi, base: &str) {
     api.servers = (!base.is_empty()).then(|| vec![Server::new(base)]);
     let scheme = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));

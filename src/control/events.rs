@@ -90,10 +90,12 @@ impl Events {
         let routes = Routes::new(table, Arc::clone(&hub), clients, members, span.clone());
         let hub_to_sweep = Arc::clone(&hub);
         tasks.spawn(span, async move { hub_to_sweep.sweep().await });
+        let posted_bytes = 0;
+        let partial_bytes = 1 << 20;
         let connect_policy = ConnectPolicy {
             hosts,
             evicts_detached_sessions: true,
-            ..ConnectPolicy::new(0, 1 << 20, MAX_FOLLOWERS)
+            ..ConnectPolicy::new(posted_bytes, partial_bytes, MAX_FOLLOWERS)
         };
         let browser_cookies = BrowserCookies::default();
         let server = Server::new(

@@ -88,6 +88,9 @@ async fn open_event_stream(state: &SharedState, request: Request, next: Next) ->
 
 /// Checks a request's host, origin, token and role. Adds the token's queue, and its operator, publisher or scope, to
 /// the request's extensions for the route.
+///
+/// Only the token of a metrics scraper has no `publisher`. One with a `publisher` and no role is a backend's. An
+/// operator's calls of the route for backends are audited only now and then.
 fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     let forbidden = |why: &str| Problem::new(StatusCode::FORBIDDEN, why);
     let permit = request.extensions().get::<ConnectionPermit>();

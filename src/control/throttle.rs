@@ -59,6 +59,8 @@ pub(super) async fn limit(
 
 /// Answers a request. One that changes something runs to its end, and is recorded in the audit log, even if
 /// the client disconnects.
+///
+/// `permits` are the request's place in the queue of its token. They are given back when the request has ended.
 async fn answer(tasks: &Tasks, permits: Option<Permits>, request: Request, next: Next) -> Response {
     if !guard::is_mutating(&request) {
         return next.run(request).await;

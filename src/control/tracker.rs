@@ -134,7 +134,7 @@ async fn current_state(
     session: SessionId,
     before: Option<&SessionDetails>,
 ) -> Option<SessionDetails> {
-    let (_, now) = node.find_session(session).await?;
+    let (_owner, now) = node.find_session(session).await?;
     let now = with_known_connection(now, before);
     if now.session.detached.is_some() || now.session.connection.is_some() {
         Some(now)

@@ -1,8 +1,9 @@
 //! The bridges of a node, and the choice of the node that runs each of them.
 //!
-//! Each bridge is a [job](super::jobs), and the holder of its lease runs it. Nodes also ask each other for their
-//! reports, which say how far a bridge has sent. The holder waits while another node reports that it runs the bridge.
-//! That is the last holder, or a node of a version up to `784da0be`, which takes no lease.
+//! Each bridge is a [job](super::jobs), which one node of the cluster runs at a time. The right to do so is its lease.
+//! The holder of the lease runs the bridge. Nodes also ask each other for their reports, which say how far a bridge has
+//! sent. The holder waits while another node reports that it runs the bridge. That is the last holder, or a node of a
+//! version up to `784da0be`, which takes no lease.
 
 use std::{
     collections::BTreeMap,
@@ -102,8 +103,9 @@ impl Node {
         }
         if !tasks.is_empty() {
             let mut reports = Reports::default();
+            let asks_all_peers = true;
             let fetch_peer_reports = async {
-                while !reports.try_refresh(self, true).await {
+                while !reports.try_refresh(self, asks_all_peers).await {
                     sleep(RETRY_EVERY).await;
                 }
             };
@@ -190,7 +192,7 @@ impl BridgeRunner {
         let hub = &node.inner.hub;
         let name = format!("(bridge) {}", self.task.name());
         for (_, report) in reports.of(&self.task) {
-            self.task.learn(report);
+            self.task.learn(report); // How far that peer has sent.
         }
         let roster = node.members().current();
         let is_active =
@@ -200,8 +202,9 @@ impl BridgeRunner {
         } else if self.job.is_none() {
             self.job = Some(Job::begin(hub, &name));
         }
+        let runs_here_now = self.task.is_chosen();
         // A broker may drop what nobody reads, so the last holder keeps running until there is a next one.
-        let keeps_running = self.task.is_chosen()
+        let keeps_running = runs_here_now
             && hub.read(|core| core.view().node_of_job(&name)).is_none_or(|id| id == node.id());
         let runs = (self.has_lease || keeps_running) && reports.peer_running(&self.task).is_none();
         if runs != self.task.is_chosen() {

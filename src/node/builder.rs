@@ -429,7 +429,7 @@ impl Builder {
         let span = info_span!("node", id = %id.short());
         let tasks = Tasks::guarded();
         let clients = Tasks::default(); // `logging` says why these have no guard.
-        let stop = cancel_on_drop(tasks.clone());
+        let stop = cancel_on_drop(tasks.clone()); // Ends the tasks if the start does not complete.
         let hub = Hub::new(id, self.limits.to_core_limits(&self.core), tasks.clone());
         let hub = Arc::new(hub.with_gate(self.gate));
         hub.filters().set(self.filters);

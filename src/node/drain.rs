@@ -113,7 +113,7 @@ impl Node {
     }
 
     /// Announces the drain, redirects the clients at `pace`, waits for text streams and pushes, and shuts the node
-    /// down. The waits share one time budget, `time_for_streams(pace)`, and some have a minimum of their own.
+    /// down. The waits share one time budget, `drain_time_budget(pace)`, and some have a minimum of their own.
     async fn run_drain(&self, pace: Pace) {
         let Inner { hub, mesh, connection_limit, ended, .. } = &*self.inner;
         if ended.is_cancelled() {
@@ -127,7 +127,7 @@ impl Node {
         // A node that has just joined may not have announced yet where clients reach it.
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, roster.wait_for(all_announced)).await;
         hub.refuse_new_clients(redirect_close(&roster.borrow(), 0));
-        connection_limit.leave();
+        connection_limit.leave(); // Each connection now closes after its next response.
         #[cfg(feature = "grpc")]
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
@@ -154,6 +154,7 @@ impl Node {
         }
         let time_left = drain_time_budget(pace).saturating_sub(clock::now() - began);
         self.await_departures(began, time_left.clamp(SHUTDOWN_STEP, LONGEST_DEPARTURE)).await;
+        // Wait for the remaining connections to close, but only until the drain has lasted `MIN_DRAIN`.
         while connection_limit.taken() > 0 && clock::now() - began < MIN_DRAIN {
             sleep(COUNT_CONNECTIONS_EVERY).await;
         }
@@ -251,7 +252,8 @@ impl Node {
     }
 }
 
-/// Counts the pushes of this node's sessions that no handler has finished, by topic.
+/// Counts the pushes of this node's sessions that no handler has finished, by topic. Requests about channels, and
+/// a client's answers to what the application has asked it, do not count.
 fn waiting_pushes(core: &Core) -> BTreeMap<String, usize> {
     let mut by_topic = BTreeMap::new();
     for session in core.replica().sessions().filter(|session| session.claim.node == core.id()) {

@@ -1,4 +1,7 @@
 //! Explanations: why a session got a message or did not, and what became of a message.
+//!
+//! A message's fate is what became of it on one node. A refusal is a record of something that the gate has denied a
+//! client. `OperatorRequest::Testify` asks a node for its facts on whether a session got a message.
 
 use super::{
     Node,
@@ -50,7 +53,8 @@ impl Node {
         session: SessionId,
     ) -> ExplanationReport {
         let ask = |topic| OperatorRequest::Testify { message, session, topic };
-        let own = self.delivery_facts(message, session, None).await;
+        let known_topic = None;
+        let own = self.delivery_facts(message, session, known_topic).await;
         let (mut all_facts, mut unanswered) = split(self.ask_all(&ask(own.topic.clone())).await);
         // Some nodes do not know the message. Ask again with its topic, which another node has named.
         let topic = all_facts.iter().find_map(|facts: &DeliveryFacts| facts.topic.clone());
@@ -59,6 +63,7 @@ impl Node {
         }
         let explanation = Explanation::of(message, session, &all_facts, unanswered);
         let mut report = ExplanationReport::of(&explanation, &all_facts);
+        // Add the refusals of the session and its user to the explanation's steps, in the order of time.
         let principal =
             |core: &Core| core.replica().session_or_closed(session)?.holder.principal.clone();
         let principal = self.inspect(principal).await;
@@ -81,7 +86,7 @@ impl Node {
         principal: Option<Principal>,
     ) -> Vec<RefusalReport> {
         // Nodes of earlier versions do not know this request, and have no refusals to report.
-        let (answers, _) = self
+        let (answers, _unanswered) = self
             .gather::<Vec<RefusalReport>>(&OperatorRequest::Refusals { session, principal })
             .await;
         let mut refusals = answers.concat();

@@ -1,4 +1,6 @@
 //! Jobs of the application that one node of the cluster does at a time.
+//!
+//! The right to run a job is its lease. The lease's epoch rises each time another node takes the job over.
 
 use std::{
     future::poll_fn,

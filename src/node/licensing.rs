@@ -1,4 +1,6 @@
 //! A node under a limit: its licence, and how it takes, loses and hands on its seat.
+//!
+//! The enforcer is the part of the node that applies the licence, and decides whether the node has a seat.
 
 mod files;
 mod installing;
@@ -97,12 +99,10 @@ impl Node {
             SeatStatus::Standby(_) => !blocks,
             SeatStatus::Granted | SeatStatus::Excluded | SeatStatus::Denied(_) => true,
         };
-        let _ = timeout(
-            SEARCH_TIMEOUT,
-            seat_statuses.wait_for(|seat_status| ends_start(seat_status, false)),
-        )
-        .await;
-        let seat_status = seat_statuses.wait_for(|seat_status| ends_start(seat_status, true)).await;
+        let ends_during_search = |seat_status: &SeatStatus| ends_start(seat_status, false);
+        let ends_after_search = |seat_status: &SeatStatus| ends_start(seat_status, true);
+        let _ = timeout(SEARCH_TIMEOUT, seat_statuses.wait_for(ends_during_search)).await;
+        let seat_status = seat_statuses.wait_for(ends_after_search).await;
         let seat_status = seat_status.expect("the node holds its licence enforcer").clone();
         if let SeatStatus::Denied(SeatDenial { max, active, reason }) = seat_status {
             self.shutdown().await;
@@ -172,7 +172,7 @@ impl Node {
     pub(super) async fn await_successor(&self, patience: Duration) {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return };
         let had_seat = *enforcer.lock().seat_status().borrow() == SeatStatus::Granted;
-        // In a rollout without surge, the successor starts only now. Without it, all data would end with this node.
+        // A deploy may start the new node only once the old one drains. Without it, all data would end with this node.
         let expects_successor =
             enforcer.lock().if_full() == IfFull::Wait && self.store_state().is_none();
         let is_wait_over = |roster: &Roster| {

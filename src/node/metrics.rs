@@ -1,6 +1,9 @@
 //! The metrics of a node, in the text format of Prometheus.
 //!
 //! Every label has a limited set of values: kinds that are known here, the application's routes and events, and the nodes of the cluster.
+//!
+//! Here a settled message is one that all its recipients have confirmed. A cause is the reason for a refusal or a drop.
+//! The flight recorder keeps recent events of sessions and deliveries for operators.
 
 use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
@@ -79,6 +82,7 @@ impl Node {
             .with(|core, _| (core.accounting(), core.view().usage(), core.scheduled()));
         write_tally(page, "messages", "published on this node", &accounting.published);
         let stored = "stored on this node, whichever node published them";
+        // These leave out what was evicted while the node caught up, because only its peers know whether that is lost.
         let counts = self.inner.hub.read(|core| core.replica().topics().sure_counts());
         write_tally(page, "stored_messages", stored, &counts);
         if let Some(awaited) = self.awaited() {
@@ -121,7 +125,8 @@ impl Node {
     fn write_sessions(&self, page: &mut MetricsPage) {
         let hub = &self.inner.hub;
         // The node keeps counting for a while after this handle is dropped, so the next scrape finds the count ready.
-        let people = hub.presence(None).read(Audience::len);
+        let whole_cluster = None;
+        let people = hub.presence(whole_cluster).read(Audience::len);
         let detached = hub.with(|core, _| core.view().detached());
         let help = "Sessions of this node, by whether their clients are connected, and by transport; detached sessions have none.";
         let mut sessions = page.gauge("sessions", help);

@@ -68,6 +68,7 @@ impl LoadedStore {
 
 /// Replays the store's checkpoint and journals into the core.
 fn load(directory: &Directory, core: &mut Core, now: Instant) -> std::io::Result<Recovered> {
+    // The closure returns whether the core could use the item. It can always use a checkpoint.
     let recovered = recover(directory, |loaded| match loaded {
         Loaded::Checkpoint(parts) => {
             core.load_checkpoint(parts, now);
@@ -122,8 +123,10 @@ async fn catch_up(hub: &Hub) {
 pub(super) async fn update_grpc_health(node: &Node) {
     let hub = Arc::clone(&node.inner.hub);
     let grpc = Arc::clone(&node.inner.grpc);
+    // `turned_away` is set while the node refuses new clients, as it does in a drain.
     let is_ready = hub.why_starting().is_none();
     grpc.set_serving(is_ready && hub.turned_away().is_none()).await;
+    // A node without a seat calls this again when its seat status changes. Any other one waits until it is ready.
     if is_ready || hub.join_status().lacking_seat().is_some() {
         return;
     }

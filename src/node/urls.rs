@@ -11,8 +11,10 @@ const URL_WITHIN: Duration = Duration::from_secs(3);
 
 impl Node {
     /// Starts the task that sends the nodes' public URLs to the clients whenever the membership changes. It first gives
-    /// a new node a moment to announce its URL. It also checks that cookies reach all URLs, and announces the ports
-    /// (`page_ports`) that nodes which start later must learn.
+    /// a new node a moment to announce its URL. It also checks that cookies reach all URLs.
+    ///
+    /// The task also announces `page_ports`: the loopback ports of all nodes that this one has known. Nodes that start
+    /// later must learn them, because a page may outlive the node that served it.
     pub(super) fn spawn_url_broadcaster(&self) {
         let hub = Arc::clone(&self.inner.hub);
         let inner = Arc::downgrade(&self.inner);

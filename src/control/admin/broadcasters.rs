@@ -1,4 +1,7 @@
 //! The list of broadcasters: topics, and endpoints that no client has connected to yet.
+//!
+//! A broadcaster is what Atmosphere's admin API calls a topic. It is destroyed once an operator has removed all its
+//! sessions, and is then hidden until a session joins it again.
 
 use std::{collections::BTreeSet, num::NonZeroUsize, time::Duration};
 
@@ -60,9 +63,9 @@ impl Broadcasters {
         let topic = self.find(node, id)?;
         let request = OperatorRequest::Change(NodeChange::EmptyTopic(topic.name().clone()));
         node.ask_all::<()>(&request).await;
-        let is_left = topic.until_unread();
+        let all_sessions_left = topic.until_unread();
         // Ignore a timeout: it only means that a session has joined again, or that a node does not answer.
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, is_left).await;
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, all_sessions_left).await;
         let mut destroyed = self.destroyed.lock();
         destroyed.insert(topic.name().clone());
         if destroyed.len() > MAX_DESTROYED {

@@ -1,4 +1,7 @@
 //! Events for Atmosphere's dashboard, sent a few times a second while somebody follows them.
+//!
+//! A client follows the events by reading their topic, which is called `stream` here. In Atmosphere's terms, a
+//! broadcaster is a topic, and a resource is a session. A destroyed broadcaster is one that an operator has emptied.
 
 use std::{collections::BTreeMap, mem::take, time::Duration};
 
@@ -141,8 +144,10 @@ impl Feed {
         let mut published = Vec::new();
         for (topic, (count, resources)) in counts {
             // A count that went down means that the topic was removed and created again, so count from 0.
-            let previous_count =
-                before.get(&topic).map(|counts| counts.0).filter(|before| *before <= count);
+            let previous_count = before
+                .get(&topic)
+                .map(|&(messages, _sessions)| messages)
+                .filter(|before| *before <= count);
             let messages = count - previous_count.unwrap_or_default();
             if messages > 0 {
                 let details = json!({
@@ -164,7 +169,7 @@ async fn add_transports(node: &Node, events: &mut [Value]) {
     };
     let sessions =
         events.iter().filter(|event| event["type"] == CONNECTED).filter_map(session_of).collect();
-    let (connections, _) = node.connections_of(sessions).await;
+    let (connections, _unanswered) = node.connections_of(sessions).await;
     for event in events.iter_mut().filter(|event| event["type"] == CONNECTED) {
         let connection = event["uuid"].as_str().and_then(|id| connections.get(id));
         event["transport"] =

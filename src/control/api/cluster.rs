@@ -203,6 +203,7 @@ async fn audit(
     Query(paging): Query<Paging>,
 ) -> Result<Json<Page<AuditEntry>>, Problem> {
     let limit = paging.limit()?;
+    // The list is newest first, so the next page has the entries before the cursor.
     let before = match paging.after::<String>()? {
         Some(token) => Some(parse_audit_token(&token).ok_or_else(Paging::invalid_cursor)?),
         None => None,

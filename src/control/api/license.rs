@@ -59,6 +59,7 @@ async fn install_license(
     let token = token_in(body)?;
     let id = License::inspect(&token).map(|grant| grant.id).unwrap_or_default();
     let node = operator.node();
+    // What the cluster loses by this licence, in sentences for the operator.
     let losses = node.license_losses(&token).unwrap_or_default();
     let result = node.install_unsaved(&token).map_err(refusal);
     let license = operator.record("install a licence", &id, None, result)?;

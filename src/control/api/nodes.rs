@@ -70,6 +70,7 @@ async fn reload(
     Query(target_nodes): Query<NodesQuery>,
 ) -> Result<Json<Outcomes>, Problem> {
     let node = operator.node();
+    // Each node gets two requests. Its answers to both are merged into one outcome.
     let (reloaded, files) = tokio::join!(
         target_nodes.ask(node, &OperatorRequest::Reload),
         target_nodes.ask(node, &OperatorRequest::ReloadFiles)
@@ -316,7 +317,7 @@ impl Outcomes {
         Ok(outcomes)
     }
 
-    /// Adds what a reload has done with the files of each node.
+    /// Adds what a reload has done with the files of each node. An error in any file counts as that node's failure.
     fn with_files(mut self, answers: Vec<(NodeId, Result<Vec<FileReport>, AskError>)>) -> Self {
         for (node, answer) in answers {
             let outcome = self.nodes.iter_mut().find(|outcome| outcome.id == node.to_string());

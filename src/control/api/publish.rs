@@ -97,7 +97,8 @@ async fn publish(
     })?;
     let hub = Arc::clone(&batch.first().expect("an empty batch is refused").topic.hub);
 
-    // While this node was frozen, the backend may have repeated its call at another one.
+    // While this node was frozen, the backend may have sent the same call to another one. So messages with a
+    // deduplication key wait until the peers' operations from that time have had time to arrive.
     let stale_until = hub.read(|core| core.view().stale_until(clock::now()));
     if let Some(until) = stale_until.filter(|_| batch.iter().any(|valid| valid.key.is_some())) {
         sleep_until(until.into()).await;
@@ -205,6 +206,8 @@ impl BackendMessage {
     }
 
     /// Builds the message to publish, as a change of a shared state if `version` is set, and checks its size.
+    ///
+    /// Without `version`, a JSON string is published without its quotes, and any other value as JSON.
     fn message(&self) -> Result<Message, Problem> {
         let content = self.content()?;
         let json = content.get();
@@ -354,7 +357,8 @@ pub(super) async fn wait_until_stored(node: &Node, hub: &Hub) -> Option<Level> {
         async { durability == Durability::Disk && receipt.durable().await.is_ok() },
         receipt.stored(peers),
     );
-    let is_below_durability = stored.short || (durability == Durability::Disk && !on_disk);
+    let has_too_few_copies = stored.short;
+    let is_below_durability = has_too_few_copies || (durability == Durability::Disk && !on_disk);
     // A node that ends stops waiting, and takes its copy with it.
     let is_ending = hub.is_leaving(node.client_tasks()) || hub.tasks().is_cancelled();
     if is_below_durability && (is_ending || matches!(durability, Durability::Strict(_))) {

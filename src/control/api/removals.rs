@@ -54,7 +54,8 @@ async fn remove(
     if topic.ends_with('*') {
         return Err(Problem::invalid("`topic` is a pattern: name one channel"));
     }
-    // This ends all channels of those sessions, as a sign-out does.
+    // `topic` may be the path at which clients connect, such as `/live`. A removal from there ends all channels of the
+    // user's sessions, so it needs the right to sign that user out.
     if node.carries_channels_at(&topic) {
         check_scope(scope.as_deref(), node.cluster().user(user.as_str()).topic())?;
     }

@@ -126,6 +126,7 @@ impl Builder {
         let Self { shown, gate, connect_policy, .. } = self;
         shown.set_mesh(&self.mesh);
         shown.set("authenticate", gate.authenticate.is_some().then_some("by the application"));
+        // A guard opens its topics as channels, so its pattern is also one that clients may subscribe to.
         for pattern in shown.0.get("authorize").cloned().unwrap_or_default() {
             shown.add("subscribe", pattern);
         }

@@ -71,6 +71,7 @@ impl Node {
             unanswered.extend(silent);
             items.extend(found.into_iter().filter(|report| search.matches_connection(report)));
         }
+        // The next page begins after the last item shown if too many were found, or else where the scan has stopped.
         let next = match items.get(limit - 1).filter(|_| items.len() > limit) {
             Some(last) => Some(last.id.clone()),
             None => search.after.filter(|_| !search.is_exhausted).map(|id| id.to_string()),
@@ -122,7 +123,8 @@ impl Node {
     /// Dropping the future changes nothing.
     pub async fn session_details(&self, id: SessionId) -> Option<SessionDetails> {
         let (node, mut details) = self.find_session(id).await?;
-        let (mut reports, _) = self.add_connection_reports(vec![(node, details.session)]).await;
+        let (mut reports, _unanswered) =
+            self.add_connection_reports(vec![(node, details.session)]).await;
         details.session = reports.pop()?;
         if details.session.connection.is_some() {
             let asked = OperatorRequest::Request(details.session.id.clone());
@@ -170,6 +172,7 @@ impl Node {
         topic: Option<&TopicName>,
     ) -> Result<PresenceReport, InvalidPrincipal> {
         let (identity, filter) = self.identify(person).await?;
+        // Read the sessions that make the person present. `leaves_at` is set in the grace period after a disconnect.
         let read = |audience: &Audience| {
             let (sessions, leaves_at) = audience.stay(&identity)?;
             let listed = sessions.iter().take(MAX_SESSIONS).copied().collect::<Vec<_>>();
@@ -179,6 +182,7 @@ impl Node {
         let present = stay.is_some();
         let (count, sessions, leaves_at) = stay.unwrap_or_default();
         let (counted, mut unanswered) = self.reports_for_sessions(&sessions).await;
+        // `others` are the person's sessions that do not count towards this presence.
         let limit = NonZeroUsize::new(MAX_SESSIONS).expect("it is not zero");
         let mut others = self.session_reports(&filter, None, limit).await.unwrap_or_default();
         others.items.retain(|other| counted.iter().all(|session| session.id != other.id));
@@ -187,6 +191,7 @@ impl Node {
         unanswered.dedup();
         let grace_left = leaves_at.map(|at| at.saturating_duration_since(clock::now()));
         let mut sentence = presence_sentence(count, grace_left, &others.items, topic.is_some());
+        // The user's last refusal may explain the absence.
         if !present && let Identity::Principal(principal) = &identity {
             let refusals = self.refusals_of(None, Some(principal.clone())).await;
             let is_here =
@@ -435,7 +440,8 @@ impl<'a> Search<'a> {
         !self.is_exhausted && self.scanned < most
     }
 
-    /// Returns whether a session matches, without regard to its transport.
+    /// Returns whether a session matches, without regard to its transport. If the filter names a transport, the session
+    /// must be connected.
     fn matches(&self, core: &Core, session: &SessionRecord) -> bool {
         let SessionFilter { path, state, transport, principal, prefix, .. } = self.filter;
         let is_in = |topic: &TopicName| {

@@ -50,6 +50,8 @@ impl Node {
         };
         let mut items = Vec::new();
         let mut is_exhausted = false;
+        // Scan in slices, so that the core's lock is held only briefly. `steps` counts the sessions and messages that a
+        // slice has visited to find how many messages still wait for a reader (`awaited`).
         while items.len() < limit.get() && !is_exhausted {
             let read = |core: &Core| {
                 let first = from.clone();
@@ -61,6 +63,7 @@ impl Node {
                     scanned_topics += 1;
                     from = Bound::Excluded(name.as_str().to_owned());
                     if name.private_session().is_some() {
+                        // Skip all private topics at once.
                         from = Bound::Excluded(TopicName::LAST_PRIVATE.to_owned());
                         return;
                     }
@@ -272,6 +275,7 @@ fn message_entry(entry: &Entry, shown_bytes: usize) -> MessageEntry {
         to: to.to_owned(),
         named: named.iter().take(MAX_NAMED).map(ToString::to_string).collect(),
         named_in_all: named.len(),
+        // The key with which the application has published the message, or the push whose handler has.
         cause: entry.cause().map(|cause| match cause.published_key() {
             Some(key) => format!("key {key}"),
             None => format!("{} {:?}", cause.session, cause.key),

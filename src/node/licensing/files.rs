@@ -1,4 +1,6 @@
 //! The licences on a node's disk: the file that the customer gives it, and the copy in its store.
+//!
+//! The enforcer is the part of the node that knows the licences, and applies the one in force.
 
 use std::{
     fs::File,
@@ -68,6 +70,7 @@ impl Node {
         let tasks = self.inner.hub.tasks().clone();
         self.inner.hub.tasks().spawn(span, async move {
             loop {
+                // Save once more after the node has begun to stop, so that no change is lost.
                 let is_last = tasks.is_cancelled();
                 current_licenses.mark_unchanged();
                 let saved = Arc::clone(&store).save_in_background().await;

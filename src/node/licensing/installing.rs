@@ -1,4 +1,6 @@
 //! Installs and removes licences in a running cluster, and records each change of the licence in force.
+//!
+//! The enforcer is the part of the node that knows the licences, and applies the one in force.
 
 use std::io;
 

@@ -48,6 +48,7 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
     let mut key_evictions = LogThrottle::default();
     while hub.tasks().until_cancelled(tokio::time::sleep(CHECK_EVERY)).await.is_some() {
         active.update(conditions(&hub).collect(), clock::now());
+        // The backplane is the broker through which nodes communicate. Its outage no longer explains these absences.
         let lost = hub.join_status().reachability().take_not_returned(clock::now());
         for node in lost {
             warn!(peer = %node.short(), "a node has died or left while the backplane was away");

@@ -34,7 +34,9 @@ impl Node {
         after: Option<&str>,
         limit: NonZeroUsize,
     ) -> Option<Page<UserReport>> {
+        // One more than fits shows whether there is a next page.
         let wanted = limit.get() + 1;
+        // A cursor that is a user's topic means that all users with sessions have been listed.
         let after_topic = after.filter(|after| after.starts_with(USERS));
         let mut found = Vec::new();
         if after_topic.is_none() {
@@ -117,6 +119,7 @@ impl Node {
             None => Bound::Included(prefix.clone()),
         });
         let mut users = Vec::new();
+        // Scan a slice of the topics at a time. `from` stays `None` once a slice has no topic with the prefix.
         while users.len() < wanted
             && let Some(first) = from.take()
         {

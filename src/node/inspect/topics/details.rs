@@ -33,13 +33,17 @@ impl Node {
             self.topic_report(name).or_else(|| (!schedules.is_empty()).then(Default::default))?;
         topic.name = name.to_string();
         let mut filters = self.report().filters;
+        // If the topic carries the broadcasts of a WebSocket path, list the filters that match that path too.
         let path = WebSocket::path_of_broadcasts(name);
         filters
             .retain(|filter| path.iter().chain([name]).any(|name| matches(&filter.pattern, name)));
         let has_state = self.inner.hub.gate().states.interval(name).is_some();
         let read = |core: &Core| {
             let topics = core.replica().topics();
-            let awaited = topics.find(name).map_or(0, |key| core.view().awaited(key, &mut 0));
+            // `awaited` is the number of messages that a reader has yet to get. The work to count them is ignored.
+            let mut work_done = 0;
+            let awaited =
+                topics.find(name).map_or(0, |key| core.view().awaited(key, &mut work_done));
             topic.accounting.awaited = Some(awaited);
             topic.history_messages = topics.history_of(name).messages;
             topic.last_value = topics.has_last_value(name);
