@@ -3,6 +3,9 @@
 //! A client that has an answer considers itself connected, and must get everything that others
 //! publish from then on. So before the response begins, the session is claimed and its handler has
 //! handled `Ready`, in which it usually joins a topic.
+//!
+//! To *catch up* is to wait until this node has replicated what its peers have, as far as the client needs it. A
+//! *series* id names one connection of a Postman client that polls or has an event stream.
 
 use std::{sync::Arc, time::Duration};
 
@@ -74,12 +77,12 @@ impl Feed {
         let waited = clock::now() - arrived;
         let connection = negotiation.connection();
         let attached = hub.attach_after(waited, requested, new_id, permit, connection, request);
-        permit.show(hub, attached.session);
+        permit.show(hub, attached.session); // Stores the guard's presence attributes.
         let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
         if let Some(series) = series {
             hub.with(|core, _| core.set_series(attached.key, series));
         }
-        expire(hub, attached.key, permit.holder());
+        expire(hub, attached.key, permit.holder()); // For when the credential expires.
         let bookmark = negotiation.uses_position_tokens().then(|| bookmark(hub, negotiation, path));
         if let Some(position) = &position {
             hub.with(|core, _| resume(core, attached.session, negotiation, path, position));
@@ -211,6 +214,7 @@ pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, session: SessionI
     if !hub.has_caught_up() || hub.read(is_known) {
         return true;
     }
+    // What the peers have reported as stored. Until this node has that too, it may lack the session.
     let heard_of = hub.read(Core::heard_of);
     let is_decided =
         |core: &Core| is_known(core) || !may_lack_sessions(core, &heard_of, clock::now());

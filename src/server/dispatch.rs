@@ -1,4 +1,7 @@
 //! Reads each request, and decides which transport, handler or error answers it.
+//!
+//! A *permit* is the gate's proof that a client is admitted to a path. A *holder* is the user and the browser that a
+//! session belongs to. A `Negotiation` is what the request asks for: its session, transport and options.
 
 mod polling;
 mod probes;
@@ -117,6 +120,7 @@ impl Server {
         self.hub.counters().requested();
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let (mut parts, body) = request.into_parts();
+        // A page that another node on this machine has served is allowed without a setting.
         PageOfPeer::mark(&mut parts, &self.hub);
         self.connect_policy.withhold_cookies(&mut parts);
         let parts = Arc::new(parts);
@@ -232,6 +236,7 @@ impl Server {
         {
             return Err(responses::elsewhere("this node is catching up; try another node"));
         }
+        // An old stock client cannot learn a new session id, so it may be led to a replacement session.
         if let Some(stale_id) = replacement_session::kept_id(&negotiation) {
             self.hub.read(|core| {
                 replacement_session::follow(&mut negotiation, stale_id, path, core.replica())
@@ -390,6 +395,7 @@ impl Server {
         responses::set_session_header(&mut response, feed.session());
         let span =
             debug_span!(parent: &self.span, "session", id = &feed.session().to_string()[..8]);
+        // Messages that have only partly arrived count towards the node's memory limit.
         let memory = self.connect_policy.partial.reservation();
         let attach = SessionUpgrade {
             feed,
@@ -418,7 +424,8 @@ impl Server {
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;
         let gate = self.hub.gate();
         let taken = gate.limiter().charge_new_session(&permit, clock::now());
-        taken.map_err(|denial| gate.refusals().refuse(&permit.subject(None), denial))?;
+        let no_session = None;
+        taken.map_err(|denial| gate.refusals().refuse(&permit.subject(no_session), denial))?;
         let time_left =
             permit.principal().and_then(|principal| principal.time_left(clock::calendar()));
         let bare = self.application.bare(&permit).expect("a handler serves the path");

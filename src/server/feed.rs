@@ -144,7 +144,8 @@ impl Feed {
         if super::request::received::is_write(key, message) {
             self.mailbox.check_write()?;
         }
-        Ok(self.hub.with(|core, now| core.push_for(self.key(), None, key, message, facts, now)))
+        let no_post = None;
+        Ok(self.hub.with(|core, now| core.push_for(self.key(), no_post, key, message, facts, now)))
     }
 
     /// Sets a mark after all messages taken so far, and returns it with its position in `topic`.
@@ -155,6 +156,21 @@ impl Feed {
             bookmark.lock().mark();
         }
         Some(mark)
+    }
+
+    /// Does the same as [`mark`](Self::mark), for a client that is not told the mark's position.
+    pub(super) fn mark_without_position(&self) -> Option<Mark> {
+        self.mark(None).map(|(mark, _)| mark)
+    }
+
+    /// Does the same as [`poll`](Self::poll), but asks for no mark.
+    #[inline]
+    pub(super) fn poll_without_mark(
+        &self,
+        budget: Budget,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(PooledBatch, Instant), Close>> {
+        self.poll(budget, None, cx)
     }
 
     /// Records that the client has everything before `mark`. A mark that is not open has no effect.
@@ -349,7 +365,8 @@ impl TimedMark {
     /// Sets a mark after all messages taken so far, unless a mark is still unacknowledged.
     pub(super) fn start(&mut self, feed: &Feed) {
         if self.open.is_none() {
-            self.open = feed.mark(None).map(|(mark, _)| (mark, clock::now() + self.loss_timeout));
+            self.open =
+                feed.mark_without_position().map(|mark| (mark, clock::now() + self.loss_timeout));
         }
     }
 

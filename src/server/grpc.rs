@@ -160,9 +160,11 @@ impl Grpc {
         let mut app_headers = HeaderMap::new();
         let address = parts.extensions.get::<ConnectionPermit>().map(|permit| permit.remote);
         let application = &self.dispatcher.application;
-        let caller = Requester::new(Arc::new(parts.clone()), address, None);
+        let (no_browser, no_topic) = (None, None);
+        let caller = Requester::new(Arc::new(parts.clone()), address, no_browser);
+        // The call keeps this copy of the requester for as long as it lasts.
         let caller = lasting(
-            &application.identify(caller, None, &mut app_headers).await?,
+            &application.identify(caller, no_topic, &mut app_headers).await?,
             application.has_guards(),
         );
         let request = Request::from_parts(parts, body);

@@ -167,6 +167,7 @@ fn acknowledged_by<'a>(
 ) -> Option<&'a Position> {
     let topics = core.replica().topics();
     let member = topics.get(topics.find(topic)?).members.get(&session)?;
+    // `until` is set once the session has left the topic.
     member.until.is_none().then_some(&member.acknowledged)
 }
 

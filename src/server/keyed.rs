@@ -89,15 +89,14 @@ impl<T: PartialEq> AwaitedPushes<T> {
     const MAX: usize = 1_024;
 
     /// Records that the client waits for the outcome of the push `key`. `tag` identifies the client's request, and
-    /// replaces an entry with the same tag. `is_stored` is true if the cluster has stored the push already. At the
-    /// limit, the oldest entry is dropped.
-    pub(super) fn expect(&mut self, key: &PushKey, tag: T, is_stored: bool) {
+    /// replaces an entry with the same tag. At the limit, the oldest entry is dropped.
+    pub(super) fn expect(&mut self, key: &PushKey, tag: T) {
         self.0.retain(|push| push.tag != tag);
         if self.0.len() == Self::MAX {
             self.0.pop_front();
         }
         let outcome = PushOutcome::Pending;
-        self.0.push_back(AwaitedPush { key: key.clone(), tag, is_stored, outcome });
+        self.0.push_back(AwaitedPush { key: key.clone(), tag, is_stored: false, outcome });
     }
 
     /// Records that the cluster has stored a push.
@@ -141,6 +140,7 @@ impl<T: PartialEq> AwaitedPushes<T> {
         }
         let session = feed.session();
         feed.hub().with(|core, now| {
+            // `is_asking`: the session's last owner has yet to report how far the client has read.
             if core.is_asking(session) {
                 return Vec::new();
             }
@@ -184,8 +184,8 @@ mod tests {
     fn an_outcome_is_due_once_its_push_is_stored() {
         let mut awaited = AwaitedPushes::default();
         let key = PushKey::event(7, 1);
-        awaited.expect(&key, 3, false);
-        awaited.expect(&key, 4, false);
+        awaited.expect(&key, 3);
+        awaited.expect(&key, 4);
         awaited.apply_known(vec![(key.clone(), PushOutcome::Done)]);
         assert_eq!(awaited.take_due(), None);
         awaited.set_stored(&key);
@@ -197,7 +197,7 @@ mod tests {
     fn the_number_of_awaited_pushes_is_bounded() {
         let mut awaited = AwaitedPushes::default();
         for id in 0..2_000 {
-            awaited.expect(&PushKey::event(id, 1), id, false);
+            awaited.expect(&PushKey::event(id, 1), id);
         }
         assert_eq!(awaited.0.len(), AwaitedPushes::<u64>::MAX);
     }

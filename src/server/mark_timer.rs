@@ -106,7 +106,8 @@ impl Reminder {
         topic: &TopicName,
     ) -> Option<(Mark, Option<Position>)> {
         if let Some((mark, position)) = feed.mark(Some(topic)) {
-            self.plan(mark, 0);
+            let repeats = 0;
+            self.plan(mark, repeats);
             return Some((mark, position));
         }
         let OpenMark { mark, repeats, .. } = self.0.take_if(|open| open.due <= clock::now())?;

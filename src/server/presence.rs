@@ -91,7 +91,9 @@ impl View {
             (PresenceSelection::Nobody, _) => {}
             (_, Err(why)) => hub.queue_presence_frame(key, encode(&topic, Err(why))),
             (PresenceSelection::Everybody, Ok(sharing)) => {
-                if hub.subscribe_presence(key, &topic, false) {
+                let is_channel = false;
+                let is_first_client = hub.subscribe_presence(key, &topic, is_channel);
+                if is_first_client {
                     let task = show_to_all(Arc::clone(&hub), topic, sharing);
                     hub.tasks().spawn(Span::current(), task);
                 }
@@ -115,7 +117,9 @@ pub(crate) fn start_channel_presence(
     topic: &TopicName,
     sharing: &Arc<PresenceSharing>,
 ) {
-    if hub.subscribe_presence(key, topic, true) {
+    let is_channel = true;
+    let is_first_client = hub.subscribe_presence(key, topic, is_channel);
+    if is_first_client {
         let task = show_to_all(Arc::clone(hub), topic.clone(), Arc::clone(sharing));
         hub.tasks().spawn(Span::current(), task);
     }

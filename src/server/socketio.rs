@@ -290,7 +290,8 @@ impl Endpoint {
             return None;
         }
         let sid = self.fresh_sid();
-        let greeting = self.settings.greeting(&sid, true);
+        let is_polled = true;
+        let greeting = self.settings.greeting(&sid, is_polled);
         self.insert(&EngineConnection::new(sid, EngineTransport::Polled, client, Arc::clone(self)));
         Some(greeting)
     }
@@ -488,7 +489,7 @@ impl Endpoint {
             }
         }
         let remaining = std::mem::take(&mut *self.connections.lock());
-        remaining.into_values().for_each(|connection| connection.end(End::SentAway, None));
+        remaining.into_values().for_each(|connection| connection.end(End::SentAway));
     }
 
     /// Ends polled connections that have timed out, and forgets those that ended or moved a while ago.

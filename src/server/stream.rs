@@ -156,7 +156,7 @@ impl Stream {
             if self.is_over {
                 return Poll::Ready(None);
             }
-            let piece = match self.feed.poll(BUDGET, None, cx) {
+            let piece = match self.feed.poll_without_mark(BUDGET, cx) {
                 Poll::Ready(Ok((mut batch, now))) => self.encode(&mut batch, now),
                 Poll::Ready(Err(close)) => {
                     debug!(code = close.code.get(), reason = %close.reason, "closing the streaming response");

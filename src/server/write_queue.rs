@@ -52,7 +52,8 @@ impl WriteQueue {
             if self.try_stage(&piece) {
                 return;
             }
-            self.unstage(0);
+            let written = 0;
+            self.unstage(written);
         }
         if !piece.is_empty() {
             self.waiting_bytes += piece.len();

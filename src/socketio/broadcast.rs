@@ -173,7 +173,8 @@ impl Broadcast {
     async fn check_write_access(&self) -> Result<(), EmitError> {
         let Some(sender) = &self.sender else { return Ok(()) };
         for topic in self.guarded_topics() {
-            let passed = sender.check_access(&topic, true).await;
+            let is_write = true;
+            let passed = sender.check_access(&topic, is_write).await;
             passed.map_err(|denial| EmitError::Refused { reason: denial.reason().to_string() })?;
         }
         Ok(())
@@ -256,7 +257,8 @@ impl Broadcast {
             .topic(&Room::Named(room.to_owned()))?
             .ok_or(RoomError::TooLong { bytes: room.len() })?;
         if let Some(sender) = self.sender.as_ref().filter(|_| shared_topic(room).is_some()) {
-            sender.check_access(topic.name(), false).await.map_err(|_| RoomError::Refused)?;
+            let is_write = false;
+            sender.check_access(topic.name(), is_write).await.map_err(|_| RoomError::Refused)?;
         }
         for session in self.chosen_sessions()? {
             topic.add(session).await?;

@@ -264,7 +264,9 @@ impl AnyHandler for Namespace {
                 }
                 Call::Event(event) => self.handle(socket, event).await?,
                 Call::Message(message) | Call::Asked(message, _) => {
-                    if let Some(mut event) = DecodedEvent::read(&message, true).into_event() {
+                    let knows_events = true;
+                    if let Some(mut event) = DecodedEvent::read(&message, knows_events).into_event()
+                    {
                         event.acknowledge = session.answering();
                         self.handle(socket, event).await?;
                     }

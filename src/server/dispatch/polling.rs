@@ -1,4 +1,7 @@
 //! Answers the polls of Atmosphere, postman and plain clients.
+//!
+//! A session's `Poller` keeps its state from one poll to the next. A *parting* is what the client's previous node
+//! reports: whether the client left with all that was sent (`Whole`), or had lost its connection (`Lost`).
 
 use std::sync::Arc;
 
@@ -137,7 +140,8 @@ impl Server {
             self.hub.warnings().note(Incident::Polls, "a plain poll", "answered at once");
             poll.hurry();
         }
-        let (answer, token) = match (poll.answer(true).await, &negotiation.position) {
+        let has_etag = true;
+        let (answer, token) = match (poll.answer(has_etag).await, &negotiation.position) {
             // The claim of a node that the client has polled before may come late. The next poll wins again.
             (Err(close), Some(position))
                 if close.code == crate::proto::CloseCode::Superseded
@@ -161,7 +165,8 @@ impl Server {
 
 /// Answers a poll of a postman client, in the event stream format.
 async fn answer_series(mut poll: LongPoll) -> Answer {
-    let (answer, _) = poll.answer(false).await.map_err(responses::ended)?;
+    let has_etag = false;
+    let (answer, _) = poll.answer(has_etag).await.map_err(responses::ended)?;
     Ok(if answer.is_empty() {
         responses::nothing_new()
     } else {

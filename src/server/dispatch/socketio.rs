@@ -127,7 +127,8 @@ impl Server {
         if endpoint.settings.auth_token {
             requester.allow_later_sign_in();
         }
-        let requester = self.application.identify(requester, None, app_headers).await?;
+        let no_topic = None; // The client names its namespaces later, in packets.
+        let requester = self.application.identify(requester, no_topic, app_headers).await?;
         let holder = requester.holder();
         let is_new = sid.is_none();
         let request = sid.map(|sid| ConnectionRequest {
@@ -192,8 +193,9 @@ impl Server {
     {
         let bodies = &self.connect_policy.bodies;
         let posted = receive(body, endpoint.settings.max_bytes(), BODY_TIMEOUT, bodies).await;
+        let no_topic = None;
         let Posted { body, held } =
-            posted.map_err(|error| error.answer(&*self.application, requester, None))?;
+            posted.map_err(|error| error.answer(&*self.application, requester, no_topic))?;
         let body = String::from_utf8(body.into()).map_err(|_| EngineErrorCode::BadRequest)?;
         let handled = endpoint.post(request, body).await;
         drop(held); // The packets are handled, so the memory is free.

@@ -4,6 +4,9 @@
 //! that speaks [`postman`](crate::proto::wire::postman) sends and receives only postman frames, as text. A stock
 //! Atmosphere client may speak postman too, with a plugin. It keeps Atmosphere's framing, handshake
 //! and heartbeats, and carries each postman frame as a message.
+//!
+//! The *envelope* is the transport's wrapping: a WebSocket frame, an event or a chunk. The *framing* says whether a
+//! text has its length before it. A *question* is a message to which the application awaits the client's answer.
 
 use std::{collections::BTreeMap, io::Write, time::Duration};
 

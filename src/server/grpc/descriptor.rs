@@ -35,22 +35,29 @@ pub(super) fn file_set() -> FileDescriptorSet {
     FileDescriptorSet { file: vec![file] }
 }
 
+/// A side of a call, which may send a stream of messages instead of one.
+#[derive(Eq, PartialEq)]
+enum Side {
+    Client,
+    Server,
+}
+
 /// Describes `AtmosphereService` and its three methods, for gRPC reflection.
 fn service() -> ServiceDescriptorProto {
-    let method = |name: &str, client_streams: bool, server_streams: bool| MethodDescriptorProto {
+    let method = |name: &str, streaming: &[Side]| MethodDescriptorProto {
         name: Some(name.to_owned()),
         input_type: Some(MESSAGE.to_owned()),
         output_type: Some(MESSAGE.to_owned()),
-        client_streaming: client_streams.then_some(true),
-        server_streaming: server_streams.then_some(true),
+        client_streaming: streaming.contains(&Side::Client).then_some(true),
+        server_streaming: streaming.contains(&Side::Server).then_some(true),
         ..MethodDescriptorProto::default()
     };
     ServiceDescriptorProto {
         name: Some("AtmosphereService".to_owned()),
         method: vec![
-            method("Stream", true, true),
-            method("Subscribe", false, true),
-            method("Send", false, false),
+            method("Stream", &[Side::Client, Side::Server]),
+            method("Subscribe", &[Side::Server]),
+            method("Send", &[]),
         ],
         ..ServiceDescriptorProto::default()
     }

@@ -1,4 +1,6 @@
 //! Executes the requests of gRPC clients, for all three methods of the service.
+//!
+//! A *tracking id* is a session's id as text. A session's *holder* is the user and the browser that it belongs to.
 
 use std::sync::Arc;
 
@@ -61,7 +63,8 @@ impl Dispatcher {
         let mut negotiation = Negotiation::for_multiplexed_session(grpc, tracking_id, position);
         negotiation.presence = message.selection();
         let permit = self.admit(caller, &message.topic, intent).await?;
-        self.hub.check_session(&permit, negotiation.tracking_id.session(), false)?;
+        let may_evict = false;
+        self.hub.check_session(&permit, negotiation.tracking_id.session(), may_evict)?;
         let feed =
             Feed::open(&self.hub, &*self.application, &self.tasks, &negotiation, &permit).await;
         match feed.ended() {
@@ -86,7 +89,8 @@ impl Dispatcher {
         call: Call,
     ) -> Result<Option<Message>, Status> {
         let permit = self.admit(caller, topic, Intent::Post).await?;
-        self.call_handler(&permit, None, call).await
+        let no_session = None;
+        self.call_handler(&permit, no_session, call).await
     }
 
     /// Calls the handler of the permit's topic, and returns its answer.

@@ -2,6 +2,8 @@
 //!
 //! A message with a key is a [keyed push](crate::server::keyed), and always has an outcome. A message without a key is
 //! a plain call of the handler, and its client hears only of a refusal.
+//!
+//! The *outcome* of a message is what became of it: the handler's answer, its success without one, or its refusal.
 
 use std::{
     collections::VecDeque,
@@ -80,7 +82,7 @@ impl Outcomes {
             Ok(Push::Later) => return Poll::Pending,
             Ok(Push::Accepted) => {
                 self.push_count += 1;
-                self.keyed.expect(&key, (self.push_count, keyed.key.clone()), false);
+                self.keyed.expect(&key, (self.push_count, keyed.key.clone()));
                 Ok(())
             }
             Ok(Push::Refused(refused)) => Err(Status::unavailable(refused.to_string())),
@@ -191,7 +193,8 @@ pub(super) async fn send(
     keyed: &Keyed,
 ) -> Result<PushOutcome, Status> {
     let (key, facts) = hub.with(|core, now| keyed::key_in(core, session, &keyed.key, RERUN, now));
-    let mut post = Post::new(session, None, vec![(key.clone(), keyed.message.clone())]);
+    let no_confirmation = None;
+    let mut post = Post::new(session, no_confirmation, vec![(key.clone(), keyed.message.clone())]);
     post.has_unique_keys = facts.has_unique_key;
     store(hub, permit, &post).await?;
     let mut outcome = Ok(PushOutcome::Pending);

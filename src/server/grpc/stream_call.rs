@@ -6,6 +6,8 @@
 //!
 //! If the client ends its side of the stream, its sessions are closed once its keyed messages have their outcomes. If
 //! the stream is cut, the client may resume them.
+//!
+//! A *keyed* message has an idempotency key. Its *outcome* is the handler's answer, success or refusal.
 
 use std::{
     collections::{BTreeMap, VecDeque},

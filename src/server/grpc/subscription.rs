@@ -3,6 +3,9 @@
 //! A client may acknowledge messages by sending its position. From then on only these positions
 //! count. If the client has never sent one, its messages count as received once the connection has
 //! outlasted the timeout of HTTP/2's pings.
+//!
+//! A *token* is a position as text. The *outcome* of a client's own message is the handler's answer, success or
+//! refusal.
 
 use std::{
     collections::VecDeque,
@@ -98,7 +101,7 @@ impl GrpcSubscription {
         self.outcomes.load_known(&self.feed);
         let mut end = Poll::Pending;
         let mut has_more = false;
-        match self.feed.poll(BUDGET, None, cx) {
+        match self.feed.poll_without_mark(BUDGET, cx) {
             Poll::Ready(Ok((mut batch, _))) => {
                 has_more = batch.more;
                 let had_entries = !batch.entries.is_empty();
@@ -197,7 +200,8 @@ impl GrpcSubscription {
             out.push_back(gap.encode_to_vec().into());
         }
         for entry in batch.fleeting.drain(..) {
-            out.push_back(self.delivery(&entry, None));
+            let no_token = None;
+            out.push_back(self.delivery(&entry, no_token));
         }
         for (entry, token) in messages {
             self.acks.handle_written(token.as_deref());

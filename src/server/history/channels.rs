@@ -1,4 +1,7 @@
 //! Adds the pages of channels to an answer while it is delivered, so that no journal carries them.
+//!
+//! The answer has one `Outcome` for each channel that the client has asked about. The journal carries only a *plan* of
+//! each page: its topic, where it ends, and how many messages it may have.
 
 use std::sync::Arc;
 

@@ -58,7 +58,8 @@ pub(in crate::server) async fn answer(
     let (topic, requester) = (permit.topic(), permit.requester());
     let reader = Reader { session, path, topic, user: requester.holder().principal.as_ref() };
     reader.check(hub)?;
-    drop(reader.charge(hub, 0)); // Also a load that fails, or that the client does not wait for, counts.
+    let no_bytes = 0;
+    drop(reader.charge(hub, no_bytes)); // Also a load that fails, or that the client does not wait for, counts.
     let loader = ClientLoader { hub, requester, topic, allowed: permit.allowed() };
     let Some(loaded) = loader.state(load_request).await.transpose()? else {
         // Without `Retry-After`, a client asks again soon, and shows no error yet.
@@ -69,6 +70,7 @@ pub(in crate::server) async fn answer(
     };
     let version = loaded.version.unwrap_or(0);
     let text = loaded.json.unwrap_or_else(|| format!(r#"{{"version":{version}}}"#).into());
+    // Other responses may have used up the memory during the load. The check then refuses this one.
     if !hub.gate().reads().has_room(reader.user) {
         reader.check(hub)?;
     }

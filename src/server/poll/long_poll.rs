@@ -1,5 +1,9 @@
 //! One long poll: a request that is answered once there is something to send, or when the heartbeat
 //! interval is over.
+//!
+//! A poll is *parked* while it waits. The *greeting* is Atmosphere's handshake, and `hello` is the first frame of the
+//! Postman protocol. The *idle answer* is sent if there is nothing else: a heartbeat for a stock client, and otherwise
+//! no bytes.
 
 use std::{
     fmt,
@@ -254,11 +258,11 @@ impl LongPoll {
         loop {
             let connection = self.connection.as_ref();
             let answer = match self.poller.poll(self.number, self.budget, connection, cx) {
-                Poll::Ready(Polled::Some(Some(batch), None))
+                Poll::Ready(Polled::Some(Some(batch), no_request @ None))
                     if batch.has_only_presence() && self.hello.is_some() =>
                 {
                     self.poller.uncount_answer();
-                    self.hello = Some(self.encode(Some(batch), None));
+                    self.hello = Some(self.encode(Some(batch), no_request));
                     self.timer.set(self.timer.due().min(self.presence_due));
                     continue;
                 }
@@ -293,7 +297,8 @@ impl LongPoll {
     fn finish(&mut self) {
         if self.progress != Progress::Done {
             self.progress = Progress::Done;
-            self.poller.leave(self.number, true, self.next_poll_implies_ack);
+            let is_whole = true;
+            self.poller.leave(self.number, is_whole, self.next_poll_implies_ack);
         }
     }
 
@@ -333,7 +338,8 @@ impl Drop for LongPoll {
     fn drop(&mut self) {
         self.poller.feed().hub().counters().unpark();
         if self.progress != Progress::Done {
-            self.poller.leave(self.number, false, self.next_poll_implies_ack);
+            let is_whole = false;
+            self.poller.leave(self.number, is_whole, self.next_poll_implies_ack);
         }
     }
 }

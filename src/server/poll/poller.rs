@@ -209,7 +209,9 @@ impl Poller {
             }
             Some(_) => {}
             None => {
-                self.feed.hub().with(|core, _| core.set_implied(self.feed.key(), false));
+                // The client is back, so a poll on another node no longer confirms the last answer.
+                let implies_ack = false;
+                self.feed.hub().with(|core, _| core.set_implied(self.feed.key(), implies_ack));
                 self.acknowledge_last_answer(mem::take(&mut state.last_answer), position)?;
             }
         }
@@ -225,7 +227,8 @@ impl Poller {
     fn enter(&self, mut state: MutexGuard<'_, PollerState>) -> AcceptedPoll {
         state.newest_poll += 1;
         state.away_since = None;
-        self.feed.hub().with(|core, _| core.set_away(self.feed.key(), false));
+        let is_away = false;
+        self.feed.hub().with(|core, _| core.set_away(self.feed.key(), is_away));
         let number = PollNumber(state.newest_poll);
         let parked_waker = state.parked_waker.take();
         drop(state);
@@ -277,6 +280,7 @@ impl Poller {
                 || core
                     .given(self.feed.key(), &self.path)
                     .is_some_and(|sent| !sent.includes(position));
+            // The position with which it has attached is exempt: it may name nodes that this one will never know.
             if is_ahead && self.attached_at.as_ref() != Some(token) {
                 return Err(MissedAnswer::Attachment {
                     watches_connection: self.watches_connection,
@@ -304,7 +308,7 @@ impl Poller {
             return Poll::Ready(Polled::Superseded);
         }
         state.parked_waker = None;
-        let batch = match self.feed.poll(budget, None, cx) {
+        let batch = match self.feed.poll_without_mark(budget, cx) {
             Poll::Ready(Ok((batch, _))) => Some(batch),
             Poll::Ready(Err(close)) => {
                 state.is_dropped = true;
@@ -322,7 +326,7 @@ impl Poller {
             state.answers_sent += 1;
         } else {
             let connection = connection.filter(|_| self.watches_connection).cloned();
-            let mark = self.feed.mark(None).map(|(mark, _)| mark);
+            let mark = self.feed.mark_without_position();
             state.last_answer = LastAnswer { mark, is_incomplete: true, connection };
         }
         Poll::Ready(Polled::Some(batch, confirmation_request))
@@ -356,7 +360,8 @@ impl Poller {
             } else {
                 // Otherwise this node would claim the session back, and so end the client's next poll on another node.
                 self.feed.hub().with(|core, _| {
-                    core.set_away(self.feed.key(), true);
+                    let is_away = true;
+                    core.set_away(self.feed.key(), is_away);
                     core.set_implied(self.feed.key(), implies_ack);
                 });
             }

@@ -1,5 +1,8 @@
 //! Receives the whole body of a request within limits of size, time and memory, and answers posts
 //! of postman.
+//!
+//! A session's *owner* is the node that has claimed it. A user's `Claims` are another thing: the data that the sign-in
+//! has attached to the user.
 
 use std::{error::Error as StdError, future::poll_fn, pin::pin, task::Poll, time::Duration};
 
@@ -155,6 +158,7 @@ const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Handles an HTTP post of a client that speaks postman, exosphere's own protocol. Checks the client's rights, passes
 /// its ephemeral messages to the handler, and has the cluster store its pushes and its confirmation. A push that an
 /// earlier session of the client has accepted (`duplicates`) is only acknowledged.
+/// A post whose only writes are ephemeral may reuse a cached decision of the gate (`admit_again`).
 ///
 /// The answer has one line for each push that is stored. These are always the first ones of the
 /// post. The client must post the others again, to any node.

@@ -117,8 +117,8 @@ impl Channel {
         if self.direct_bytes <= Self::MAX_DIRECT_BYTES {
             self.direct_bytes += direct.cost();
             let hub = self.feed.hub();
-            let next = hub.read(|core| core.replica().applied().get(hub.id()));
-            self.direct.push_back((next, direct));
+            let next_own_operation = hub.read(|core| core.replica().applied().get(hub.id()));
+            self.direct.push_back((next_own_operation, direct));
         }
     }
 
@@ -148,7 +148,7 @@ impl Channel {
             sink.packet(packet::connect(&self.namespace, greeting));
         }
         let outcomes = self.keyed_events.known_outcomes(&self.feed);
-        let written = match self.feed.poll(BUDGET, None, cx) {
+        let written = match self.feed.poll_without_mark(BUDGET, cx) {
             Poll::Ready(Ok((mut batch, _))) => {
                 self.write_batch(&mut batch, sink).map(|()| Backlog::of(batch.more))
             }
@@ -158,7 +158,8 @@ impl Channel {
         if written != Ok(Backlog::More) {
             self.keyed_events.apply_known(outcomes);
             self.write_answers(sink);
-            self.write_direct(None, sink);
+            let no_limit = None;
+            self.write_direct(no_limit, sink);
         }
         written
     }
@@ -208,7 +209,8 @@ impl Channel {
         let mut offsets = self.offsets.take();
         let mut write = |entry: Arc<Entry>, offset: Option<&Position>| {
             self.write_direct(Some(entry.id()), sink);
-            if self.keyed_events.take_answer(&entry) {
+            let is_answer = self.keyed_events.take_answer(&entry);
+            if is_answer {
                 self.write_answers(sink)
             } else {
                 self.write_entry(&entry, offset, sink)
@@ -218,7 +220,8 @@ impl Channel {
             offsets.number(&mut batch.entries, &unread, |entry, offset| write(entry, Some(offset)));
         } else {
             batch.entries = in_order(std::mem::take(&mut batch.entries));
-            batch.entries.drain(..).for_each(|entry| write(entry, None));
+            let no_offset = None;
+            batch.entries.drain(..).for_each(|entry| write(entry, no_offset));
         }
         self.offsets = offsets;
         Ok(())
@@ -293,7 +296,7 @@ impl Channel {
 
     /// Returns a mark that covers everything written, unless a mark is unconfirmed or nothing is new.
     pub(super) fn mark(&mut self, now: Instant) -> Option<(AttachmentKey, Mark)> {
-        let (mark, _) = self.feed.mark(None)?;
+        let mark = self.feed.mark_without_position()?;
         if let Some(offsets) = &mut self.offsets {
             offsets.fade(now);
         }

@@ -2,6 +2,9 @@
 //!
 //! The `pid` of Socket.IO is the session's id, by which only its own client can resume the session. The `sid`
 //! is derived from it, and other clients may know it.
+//!
+//! An *offset* is the position that the client got with its last event. A `Channel` here is the session of one
+//! namespace. `Denied::Elsewhere` ends the whole connection, so that the client reconnects, perhaps to another node.
 
 use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -137,7 +140,7 @@ impl EngineConnection {
         }
         match self.try_connect(&namespace, auth).await {
             Ok(()) => {}
-            Err(Denied::Elsewhere) => self.end(End::SentAway, None),
+            Err(Denied::Elsewhere) => self.end(End::SentAway),
             Err(Denied::Rejected(rejection)) => self.send(packet::refusal(&namespace, rejection)),
         }
     }
@@ -196,6 +199,7 @@ impl EngineConnection {
         let form = endpoint.application.event_form(permit.topic());
         let mut channel =
             Channel::new(namespace.to_owned(), feed, &permit, form, offsets, greeting);
+        // Guards need `auth` again if an upgrade to a WebSocket moves the connection to another node.
         if endpoint.application.has_guards()
             && self.state.lock().transport != EngineTransport::Socket
         {
@@ -222,7 +226,8 @@ impl EngineConnection {
         }
         let mut requester = self.requester(auth)?;
         if self.endpoint.settings.auth_token {
-            requester = application.identify(requester, None, &mut HeaderMap::new()).await?;
+            let no_topic = None;
+            requester = application.identify(requester, no_topic, &mut HeaderMap::new()).await?;
         }
         let anonymous = || {
             let refusal = Refusal::new("only a client that has signed in has an inbox");
@@ -254,8 +259,10 @@ impl EngineConnection {
         if hub.turned_away().is_some() {
             return Err(Denied::Elsewhere);
         }
-        hub.check_session(permit, None, false)?;
-        Ok(self.open(None, None, permit).await)
+        let (resume_id, may_evict) = (None, false);
+        let offset = None;
+        hub.check_session(permit, resume_id, may_evict)?;
+        Ok(self.open(resume_id, offset, permit).await)
     }
 
     /// Resumes the client's previous session. Returns `None` if the session has ended, or if messages for
@@ -293,6 +300,7 @@ impl EngineConnection {
         // Without an offset, and sometimes with one, only the previous node knows what the client received.
         let mut offsets = offset.as_ref().and_then(|_| endpoint.hub.with(recover));
         if offsets.is_none() {
+            // Wait until that node has reported it.
             endpoint.wait_until(|core| !core.is_asking(session)).await;
             offsets = endpoint.hub.with(recover);
         }

@@ -12,6 +12,8 @@
 //!
 //! A connection lives on one node. Other nodes pass the polls and posts of its client on to that node, and
 //! take the connection over if its WebSocket reaches them.
+//!
+//! A `Channel` here is the session of one namespace. A poll is *parked* while it waits for packets.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -434,8 +436,13 @@ impl EngineConnection {
         Ok(Backlog::of(has_more))
     }
 
+    /// Ends the connection, without a last packet for the client.
+    pub(super) fn end(&self, why: End) {
+        self.end_with(why, None);
+    }
+
     /// Ends the connection. `final_packet` is the response to the parked poll, or else to the next poll.
-    pub(super) fn end(&self, why: End, final_packet: Option<&'static str>) {
+    pub(super) fn end_with(&self, why: End, final_packet: Option<&'static str>) {
         let mut state = self.state.lock();
         if matches!(state.transport, EngineTransport::Ended { .. } | EngineTransport::Moved { .. })
         {

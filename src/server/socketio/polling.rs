@@ -1,4 +1,7 @@
 //! HTTP long polling: handles a client's polls (GET) and posts (POST), whichever node receives them.
+//!
+//! A poll is *parked* while it waits for packets. A client that wants to upgrade first *probes* the WebSocket with a
+//! ping. A `Channel` here is the session of one namespace. It is *away* while its client has no open poll on this node.
 
 use std::{
     future::poll_fn,
@@ -109,7 +112,7 @@ impl EngineConnection {
         // A drop before the response means that the client aborted, and ends the connection.
         let abort = OnDrop::new(|| {
             if self.state.lock().is_parked {
-                self.end(End::Silent, None);
+                self.end(End::Silent);
             }
         });
         let mut timer = ResettableTimer::new(self.state.lock().due());
@@ -143,7 +146,7 @@ impl EngineConnection {
         let mut state = self.state.lock();
         if state.is_parked {
             drop(state);
-            self.end(End::Malformed, Some(packet::CLOSE));
+            self.end_with(End::Malformed, Some(packet::CLOSE));
             return Err(Refused);
         }
         match &mut state.transport {
@@ -158,7 +161,8 @@ impl EngineConnection {
         }
         state.is_parked = true;
         let marks = std::mem::take(&mut state.marks);
-        state.channels.iter().for_each(|channel| channel.set_away(false));
+        let is_away = false;
+        state.channels.iter().for_each(|channel| channel.set_away(is_away));
         drop(state);
         self.acknowledge_all(marks);
         Ok(None)
@@ -169,7 +173,7 @@ impl EngineConnection {
         if self.state.lock().try_keep_alive(now, &self.endpoint.settings) {
             return Ok(());
         }
-        self.end(End::Silent, None);
+        self.end(End::Silent);
         Err(Refused)
     }
 
@@ -181,7 +185,7 @@ impl EngineConnection {
         while has_more && packets.has_room() {
             let backlog = self.write(&mut packets, cx).unwrap_or_else(|end| {
                 // The Python client takes a CLOSE packet as final. All clients reconnect after a refused poll.
-                self.end(end, None);
+                self.end(end);
                 Backlog::Empty
             });
             has_more = backlog == Backlog::More;
@@ -203,12 +207,12 @@ impl EngineConnection {
         match handled {
             Ok(()) => Ok(()),
             Err(End::Left) => {
-                self.end(End::Left, Some(packet::NOOP));
+                self.end_with(End::Left, Some(packet::NOOP));
                 Ok(())
             }
             Err(end) => {
                 let is_parked = self.state.lock().is_parked;
-                self.end(end, is_parked.then_some(packet::CLOSE));
+                self.end_with(end, is_parked.then_some(packet::CLOSE));
                 Err(PostError::Malformed)
             }
         }
@@ -243,7 +247,7 @@ impl EngineConnection {
     /// A client that has upgraded since then has received all responses, and keeps its connection.
     pub(super) fn handle_lost_poll(&self) {
         if self.is_polling() {
-            self.end(End::Silent, None);
+            self.end(End::Silent);
         }
     }
 
@@ -299,10 +303,11 @@ impl EngineConnection {
         state.is_parked = false;
         state.last_poll_answer = None;
         let marks = std::mem::take(&mut state.marks);
+        let is_away = true; // Unless the WebSocket is on this node.
         for channel in &state.channels {
             match transport {
                 EngineTransport::Socket => channel.set_upgraded(),
-                _ => channel.set_away(true),
+                _ => channel.set_away(is_away),
             }
         }
         state.wake();
@@ -346,7 +351,8 @@ impl ConnectionState {
             true => return Poll::Pending,
         };
         self.marks = self.mark(now);
-        self.channels.iter().for_each(|channel| channel.set_away(true));
+        let is_away = true;
+        self.channels.iter().for_each(|channel| channel.set_away(is_away));
         self.is_parked = false;
         Poll::Ready(Ok(answer))
     }

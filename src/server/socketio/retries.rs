@@ -54,12 +54,12 @@ impl Channel {
     /// for a channel's call, only after a temporary one.
     fn push_event(&mut self, key: &str, event: &Message, id: Option<i64>) -> Push {
         let rerun = match self.form {
-            EventForm::Calls => Rerun::AfterTemporaryFailure,
+            EventForm::Calls => Rerun::AfterTemporaryFailure, // The namespace is a channel of an `App`.
             _ => Rerun::AfterFailure,
         };
         let (key, facts) = keyed::push_key(&self.feed, key, rerun);
         if let Some(id) = id {
-            self.keyed_events.expect(&key, id, false);
+            self.keyed_events.expect(&key, id);
         }
         self.feed.push_with(&key, event, facts).unwrap_or(Push::Refused(Refused::NoSession))
     }

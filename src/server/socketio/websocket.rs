@@ -100,7 +100,8 @@ impl Endpoint {
         client: Requester,
     ) -> Arc<EngineConnection> {
         let sid = self.fresh_sid();
-        socket.text(&[&self.settings.greeting(&sid, false)]);
+        let is_polled = false;
+        socket.text(&[&self.settings.greeting(&sid, is_polled)]);
         EngineConnection::new(sid, EngineTransport::Socket, client, Arc::clone(self))
     }
 
@@ -194,14 +195,17 @@ impl Endpoint {
                 Some((connection.resume(session, offset.clone(), &permit).await?, permit))
             };
             let Some(((feed, offsets), permit)) = resumed.await else {
-                connection.end(End::SentAway, None); // The client connects again, and learns what it lost.
+                connection.end(End::SentAway); // The client connects again, and learns what it lost.
                 return Err(Refused);
             };
             let form = self.application.event_form(permit.topic());
             let offsets = offset.map(|_| offsets);
             let mut channel = Channel::new(namespace, feed, &permit, form, offsets, greeting);
             // Mark these events as stored: this node has replicated all operations of the previous node.
-            retried.iter().for_each(|(key, id)| channel.keyed_events.expect(key, *id, true));
+            for (key, id) in &retried {
+                channel.keyed_events.expect(key, *id);
+                channel.keyed_events.set_stored(key);
+            }
             for direct in asides {
                 channel.push(direct.into());
             }
@@ -318,10 +322,8 @@ impl SocketProtocol for EngineProtocol {
         let mut backlog = Backlog::More;
         while backlog == Backlog::More && socket.has_room() {
             // End the connection at once: if the fan-out loop is the caller, the task must find the same error.
-            backlog = self
-                .connection
-                .write(socket, cx)
-                .inspect_err(|&why| self.connection.end(why, None))?;
+            backlog =
+                self.connection.write(socket, cx).inspect_err(|&why| self.connection.end(why))?;
         }
         if socket.queue().waiting_bytes() != before {
             let now = clock::now();
@@ -359,7 +361,7 @@ impl SocketProtocol for EngineProtocol {
     /// Ends and unregisters the connection, and queues a close frame. The Java client gets none, because it would then
     /// ignore the end of the connection until its ping times out.
     fn finish(&mut self, socket: &mut Socket<impl Io>, why: End) {
-        self.connection.end(why, None);
+        self.connection.end(why);
         self.connection.endpoint.remove(&self.connection);
         if is_java(&self.connection) {
             return;

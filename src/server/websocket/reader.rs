@@ -180,7 +180,7 @@ impl Fragments {
     /// Takes what can be passed on: a complete message, or a piece of one that is too long.
     fn take_frame(&mut self, is_last: bool) -> Result<Option<Incoming>, Violation> {
         if !self.is_long {
-            return is_last.then(|| self.take(true).map(Incoming::Message)).transpose();
+            return is_last.then(|| self.take(is_last).map(Incoming::Message)).transpose();
         }
         let piece = self.take(is_last)?;
         let should_emit = is_last || !piece.is_empty();

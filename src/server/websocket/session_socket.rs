@@ -448,7 +448,9 @@ impl SessionProtocol {
             Decoded::Confirmed(mark) => self.acknowledge(mark),
             Decoded::LastReceived(id) if self.last_written_id == Some(id) => self.acknowledge_all(),
             Decoded::LastReceived(_) => {}
-            Decoded::Push(key, _, was) if was.iter().any(|&id| self.feed.had_push(id, &key)) => {
+            Decoded::Push(key, _, earlier_sessions)
+                if earlier_sessions.iter().any(|&id| self.feed.had_push(id, &key)) =>
+            {
                 socket.push(self.dialect.had(key));
             }
             Decoded::Push(key, message, _) => self.push(socket, key, message),
@@ -491,7 +493,7 @@ impl SessionProtocol {
         if let Some((mark, _)) = self.pending_mark.take() {
             self.feed.acknowledge(mark);
         }
-        if let Some((mark, _)) = self.feed.mark(None) {
+        if let Some(mark) = self.feed.mark_without_position() {
             self.feed.acknowledge(mark);
         }
         self.mark_timer.handle_mark();
