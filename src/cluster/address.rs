@@ -1,5 +1,7 @@
 //! The address that peers dial, which may differ from the one that the node listens on, and the network
 //! interfaces of this machine.
+//!
+//! A *seed* is a configured host at which a node looks for peers.
 
 use std::{
     collections::BTreeSet,
@@ -51,6 +53,7 @@ impl Address {
                     [only] => only,
                     _ => match source_ip_for_seeds(seeds::system, bound, seeds).await {
                         Some(ip) => ip,
+                        // Any port will do: only the route to the group matters.
                         None => source(bound, SocketAddr::new(GROUP.into(), 1))
                             .or_else(|| reachable.first().copied())?,
                     },

@@ -1,5 +1,9 @@
 //! Enforces the licensed node limit. The enforcer exchanges seat requests with the other nodes, and decides whether
 //! this one may serve clients. The rule itself is in [`Licensing`].
+//!
+//! Each node gossips an *announcement* with its licences and its seat request (`claim`). A *token* is a licence as
+//! signed text. A *spare seat* is a further seat that a licence grants for the time of a deploy. The *peak* is the most
+//! nodes that have served at once. `wall` is the calendar time, whereas `now` is monotonic.
 
 mod audit;
 mod exclusions;
@@ -146,7 +150,8 @@ impl LicenseEnforcer {
         let licenses = Licenses::new(settings, cluster.to_owned(), wall);
         let seats = licenses.seats(wall).regular;
         let waits = if_full != IfFull::Fail;
-        let seat_limit = SeatLimit::new(seats, seats);
+        let (joining, staying) = (seats, seats);
+        let seat_limit = SeatLimit::new(joining, staying);
         Self {
             own,
             seat_allocator: Licensing::new(own, seat_limit, waits, millis(wall), clock::now()),
@@ -298,6 +303,7 @@ impl LicenseEnforcer {
                 .iter()
                 .map(|(&node, announcement)| (node, announcement.clone())),
         );
+        // Publish after each step, so that the audit log names what has changed the licence.
         self.licenses.plan(wall);
         self.publish_licenses(Cause::Date, wall);
         self.licenses
@@ -419,8 +425,8 @@ impl LicenseEnforcer {
             is_forming && now < *self.unanswered_since.get_or_insert(now) + AWAITED_FOR;
         self.seat_allocator.set_expecting(awaits_discovered || !self.awaited_nodes.is_empty());
         self.seat_allocator.set_searching(facts.is_searching);
-        let lacks_place = |node| !self.last_announcements[&node].claim.has_place();
-        let has_rival = self.peers_with_activity(Activity::Deciding).any(lacks_place);
+        let lacks_seat_request = |node| !self.last_announcements[&node].claim.has_place();
+        let has_rival = self.peers_with_activity(Activity::Deciding).any(lacks_seat_request);
         self.seat_allocator.set_rival(has_rival);
         self.is_searching = facts.is_searching;
     }
@@ -487,7 +493,7 @@ impl LicenseEnforcer {
     /// usage.
     fn publish_licenses(&mut self, cause: Cause, wall: SystemTime) {
         if self.activity() == Activity::Serving {
-            self.licenses.handle_seat();
+            self.licenses.handle_seat(); // From now on, this node passes its own licences on.
             self.audit.note(&self.licenses, cause, &self.last_announcements, wall);
         } else {
             self.audit.follow(&self.licenses, wall);

@@ -1,4 +1,7 @@
 //! One connection to a peer: greets, reads, and writes while it is the peer's active connection.
+//!
+//! The *active* connection is the one on which this node sends to the peer. A *lane* carries one kind of frames, on
+//! streams of its own. A *greeting* (`Hello`) is the first frame of each end.
 
 use std::{cell::RefCell, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -105,6 +108,7 @@ pub(super) async fn greet(
     check_peer(&connection, &local.cluster).inspect_err(|_| {
         connection.close(NO_IDENTITY.into(), b"no node");
     })?;
+    // Each end proves its node id by signing a value that only this TLS session yields.
     let proof = local.key.prove(&ChannelBinding::of(&connection, dialed));
     let have = local.hub.with_core_yielding(|core, _| core.replica().applied().clone()).await;
     let own = Hello::new(&local.cluster, local.key.id(), local.addr, have, proof);
@@ -116,7 +120,8 @@ pub(super) async fn greet(
             connection.close(MALFORMED.into(), b"no hello");
         }
     })?;
-    let proven = verify_node(&hello.proof, &ChannelBinding::of(&connection, !dialed));
+    let has_peer_dialed = !dialed;
+    let proven = verify_node(&hello.proof, &ChannelBinding::of(&connection, has_peer_dialed));
     if let Err(refusal) = own.meet(&hello, proven) {
         connection.close(refusal.code().into(), refusal.to_string().as_bytes());
         return Err(refusal.into());

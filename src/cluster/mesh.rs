@@ -4,6 +4,9 @@
 //! connections for a while, when both nodes dialed each other. The node accepts frames from either, and sends
 //! on the one that the lower node id opened. The node that opened the other one closes it after a moment.
 //! Operations are numbered, so the change loses and repeats nothing.
+//!
+//! A *beacon* is a datagram by which a node announces itself nearby. A *seed* is a configured host at which it looks
+//! for peers. A *backplane* is a broker that carries the datagrams between nodes, in place of UDP.
 
 mod certificates;
 mod connect;
@@ -520,9 +523,11 @@ async fn probe_awaited_peers(local: Arc<LocalNode>) {
     let LocalNode { hub, peer_requests, .. } = &*local;
     while hub.tasks().until_cancelled(hub.asked()).await.is_some() {
         time::sleep(ANSWERS_WITHIN).await;
-        let asked = hub.read(Core::asked);
+        let awaited_peers = hub.read(Core::asked);
         for (peer, connection) in peer_requests.links() {
-            if asked.contains(&peer) && is_peer_port_closed(connection.remote_address()).await {
+            if awaited_peers.contains(&peer)
+                && is_peer_port_closed(connection.remote_address()).await
+            {
                 debug!(peer = %peer.short(), "peer port closed; taking over its clients");
                 hub.with(|core, _| core.handle_unreachable(peer));
             }

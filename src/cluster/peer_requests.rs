@@ -124,7 +124,8 @@ pub(super) async fn read_to_end(
     limit: usize,
 ) -> Result<Option<Bytes>, ReadError> {
     let mut whole = BytesMut::new();
-    while let Some(chunk) = stream.read_chunk(limit, true).await? {
+    let is_ordered = true;
+    while let Some(chunk) = stream.read_chunk(limit, is_ordered).await? {
         whole.extend_from_slice(&chunk.bytes);
         if whole.len() > limit {
             return Ok(None);

@@ -4,6 +4,9 @@
 //! Each source has a task of its own, so a slow one delays no other.
 //!
 //! Users write a seed as `host`, `host:port`, `[v6]` or `[v6]:port`.
+//!
+//! A *seed* is a configured host at which a node looks for peers. The *join status* tracks whether this node has found
+//! its cluster.
 
 use std::{
     error::Error,
@@ -76,13 +79,14 @@ async fn run(number: usize, source: Source, resolver: Resolver, discovery: Disco
             changed = members.changed() => match changed {
                 Ok(()) => {
                     let before = std::mem::replace(&mut nodes, members.borrow_and_update().len());
-                    schedule.handle_peers(nodes > before, clock::now());
+                    let has_gained_peers = nodes > before;
+                    schedule.handle_peers(has_gained_peers, clock::now());
                 }
                 Err(_) => return,
             },
             () = sleep_until(schedule.next_lookup_at.into()) => {
-                let found = tasks.until_cancelled(try_look_up(number, &source, resolver, &discovery)).await;
-                let has_all_peers = found == Some(true)
+                let succeeded = tasks.until_cancelled(try_look_up(number, &source, resolver, &discovery)).await;
+                let has_all_peers = succeeded == Some(true)
                     && nodes > 1
                     && !discovery.join_status.reachability().lacks_nodes();
                 schedule.handle_peers(has_all_peers, clock::now());

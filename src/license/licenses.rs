@@ -2,6 +2,10 @@
 //!
 //! A node passes on only the *cluster's* licences: those that were installed, those that peers have passed on, and its own
 //! once it has a seat. So a node that is started with a wrong licence, and is refused, changes nothing.
+//!
+//! The *schedule* lists the licences that apply now and later, in the order in which they take over. A *token* is a
+//! licence as signed text, and its *grant* says what it allows. A *spare seat* is a further seat for the time of a
+//! deploy. `unlicensed` is the number of seats without a licence.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -164,8 +168,9 @@ impl Licenses {
         trial.keep(vec![license.clone()]);
         trial.plan(now);
         // A future licence that cannot be announced would stay on this node, and be lost with it.
-        let (_, later) = trial.schedule.tokens(&self.cluster, now);
-        if trial.later().len() > self.later().len() && later.len() > LicenseAnnouncement::MAX_LATER
+        let (_, later_tokens) = trial.schedule.tokens(&self.cluster, now);
+        if trial.later().len() > self.later().len()
+            && later_tokens.len() > LicenseAnnouncement::MAX_LATER
         {
             return Err(InstallError::TooManyLater);
         }

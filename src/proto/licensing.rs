@@ -29,6 +29,9 @@
 //!
 //! Nodes trust each other's seat requests. A node that has the cluster's secret and lies about its seniority
 //! keeps others out. The rule only ensures that there are no more honest nodes than were paid for.
+//!
+//! A *lineage* is the start time of a group of nodes. A request's *seniority* is its place in the order: by lineage,
+//! then by number, then by node id. A *spare seat* is a further seat that a licence grants for the time of a deploy.
 
 mod announcement;
 mod seat_request;

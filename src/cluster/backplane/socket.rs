@@ -1,4 +1,7 @@
 //! A node's end of its backplane: a socket for QUIC, and the task that keeps the carrier running.
+//!
+//! The *carrier* is the client of the broker. An *echo* is this node's own announcement, which the broker has sent
+//! back.
 
 use std::{
     error::Error,
@@ -89,6 +92,7 @@ impl Datagrams {
             return;
         }
         let node = NodeId::from_bits(payload.get_u64());
+        // A message without a datagram is an announcement.
         if payload.has_remaining() {
             let _ = self.incoming.try_send((address(node), payload)); // QUIC resends what is lost.
         } else if node == self.node {
@@ -191,9 +195,9 @@ impl BrokerSocket {
             // Wait for room in the queue, so that a busy node does not seem to be silent.
             let _ = timeout(ANNOUNCE_EVERY, self.outgoing.send(announcement)).await;
             sleep(pauses.next().unwrap_or(ANNOUNCE_EVERY)).await;
-            let echo_times =
+            let silent_since =
                 health.echo_times.lock().map_or(began + CONNECT_GRACE, |echoes| echoes.last);
-            if clock::now() > echo_times + ECHO_TIMEOUT {
+            if clock::now() > silent_since + ECHO_TIMEOUT {
                 return;
             }
         }
@@ -328,7 +332,12 @@ async fn run(carrier: Arc<dyn DynCarrier>, socket: Arc<BrokerSocket>, mut datagr
     let health = Arc::clone(&datagrams.health);
     let mut failures: u32 = 0;
     let mut is_first_attempt = true;
-    datagrams.discovery.join_status.reachability().handle_backplane(false, clock::now());
+    let join_status = Arc::clone(&datagrams.discovery.join_status);
+    let mark_as_down = || {
+        let works = false;
+        join_status.reachability().handle_backplane(works, clock::now());
+    };
+    mark_as_down();
     loop {
         while datagrams.try_next().is_some() {} // A lost connection's datagrams are too old.
         let carried = AssertUnwindSafe(carrier.carry(&mut datagrams)).catch_unwind();
@@ -337,7 +346,7 @@ async fn run(carrier: Arc<dyn DynCarrier>, socket: Arc<BrokerSocket>, mut datagr
             () = socket.announce(&health, &tasks) => Err("the broker does not answer".into()),
         };
         let error = ended.err().unwrap_or_else(|| Failure::from("the carrier has ended"));
-        datagrams.discovery.join_status.reachability().handle_backplane(false, clock::now());
+        mark_as_down();
         let has_worked = health.handle_lost(&error, is_first_attempt);
         failures = if has_worked { 0 } else { failures.saturating_add(1) };
         is_first_attempt = false;

@@ -1,4 +1,7 @@
 //! The task that sends a node's beacons and receives those of others.
+//!
+//! A beacon is a small datagram by which a node announces itself to its machine or network. A *query* is a beacon that
+//! also asks the other nodes to answer.
 
 use std::{
     io,

@@ -64,7 +64,10 @@ impl TlsIdentity {
     /// node that knows any of the forms accepts this node. This node accepts those nodes, and nodes with one of the
     /// `others`, which are the keys of further accepted secrets.
     pub(crate) fn derive(forms: &[Keys], others: &[Keys]) -> Result<Self, IdentityError> {
-        let authorities = forms.iter().chain(others).map(|keys| Ok(authority(keys)?.1));
+        let authorities = forms.iter().chain(others).map(|keys| {
+            let (_, certificate) = authority(keys)?;
+            Ok(certificate)
+        });
         let authorities = authorities.collect::<Result<_, IdentityError>>()?;
         let (first, forms) = forms.split_first().ok_or(IdentityError::Empty)?;
         let (issuer, _) = authority(first)?;
@@ -202,6 +205,8 @@ fn role(cluster: &str) -> String {
 }
 
 /// Returns the authority of a secret. Everything in it is fixed, so that every node makes the same one.
+///
+/// The first value signs certificates. The second is the authority's own certificate, which verifies them.
 fn authority(
     keys: &Keys,
 ) -> Result<(Issuer<'static, KeyPair>, CertificateDer<'static>), IdentityError> {

@@ -1,4 +1,6 @@
 //! The choice of how nodes prove that they belong to a cluster, and the credentials that follow from it.
+//!
+//! The *forms* of a secret are its spellings, such as with and without a final newline.
 
 use std::{
     fmt,

@@ -2,6 +2,8 @@
 //!
 //! chitchat sends and receives in the same task in which it decides who is alive. So a carrier must never
 //! make it wait for a peer. A message that finds no room is dropped: gossip repeats itself.
+//!
+//! chitchat is the gossip library. Two nodes exchange what they know in three messages: `Syn`, `SynAck` and `Ack`.
 
 use std::{collections::BTreeSet, future::pending, net::SocketAddr, sync::Arc};
 

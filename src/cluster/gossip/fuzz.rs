@@ -10,11 +10,12 @@ use crate::id::NodeId;
 pub(crate) fn message(bytes: &[u8]) {
     let Some((&how, bytes)) = bytes.split_first() else { return };
     let short = &bytes[..bytes.len().min(usize::from(u16::MAX))];
+    let (zstd_block, plain_block) = (1, 2);
     let message = match how % 3 {
         0 => bytes.to_vec(),
-        1 => ack(2, short),
+        1 => ack(plain_block, short),
         _ => match zstd::bulk::compress(short, 0) {
-            Ok(frame) if frame.len() <= usize::from(u16::MAX) => ack(1, &frame),
+            Ok(frame) if frame.len() <= usize::from(u16::MAX) => ack(zstd_block, &frame),
             _ => return,
         },
     };

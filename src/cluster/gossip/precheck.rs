@@ -138,7 +138,8 @@ impl Precheck {
                     PreviousOperation::Member
                 }
                 (operation::ENTRY, PreviousOperation::Member) => {
-                    PreviousOperation::Entry(read_entry(&mut reader, 0)?)
+                    let version_before_first = 0;
+                    PreviousOperation::Entry(read_entry(&mut reader, version_before_first)?)
                 }
                 (operation::ENTRY, PreviousOperation::Entry(version)) => {
                     PreviousOperation::Entry(read_entry(&mut reader, version)?)

@@ -1,4 +1,6 @@
 //! The changes of the cluster's licence, as entries for the audit log.
+//!
+//! A `Cause` says what has changed the licence: an operator, a peer, the date, or the settings of this node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

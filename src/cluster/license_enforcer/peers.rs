@@ -1,4 +1,7 @@
 //! Reads what peers announce about licences, in this version or an earlier one.
+//!
+//! A peer is *admitted* if it is neither refused a seat nor still deciding on one. An announcement's `claim` is the
+//! peer's seat request, which *has a place* if the peer holds or requests a seat.
 
 use std::collections::BTreeMap;
 

@@ -25,13 +25,17 @@ pub(super) async fn dial(local: &LocalNode, addr: SocketAddr) -> Option<GreetedC
     let connecting = local.endpoint.connect_with(config, addr, SERVER_NAME);
     let connecting =
         connecting.inspect_err(|error| debug!(%addr, %error, "cannot dial peer")).ok()?;
-    establish(local, addr, connecting, true).await
+    let dialed = true;
+    establish(local, addr, connecting, dialed).await
 }
 
 /// Completes a handshake, and exchanges greetings. Returns the connection if the node accepts the peer.
 ///
 /// `dialed` is true if this node opened the connection. After a failure, logs it, records any rejection in the join
 /// status, and returns `None`.
+///
+/// An *offence* is a breach of the protocol by the peer, and a *stranger* is no node of this cluster. An *exclusion*
+/// means that the peer has closed the connection because this node exceeds the licensed limit.
 pub(super) async fn establish(
     local: &LocalNode,
     addr: SocketAddr,

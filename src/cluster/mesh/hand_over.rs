@@ -25,13 +25,13 @@ impl Mesh {
     /// one to answer. Returns how many messages and pushes no peer has received.
     pub(super) async fn hand_over(&self, step: Duration, end: Instant) -> usize {
         let hub = &self.local.hub;
-        let view = hub.with(|core, _| {
+        let applied = hub.with(|core, _| {
             core.begin_leaving();
             core.replica().applied().clone()
         });
         let is_isolated = |core: &Core| is_cut_off(core, clock::now());
         loop {
-            let is_done = self.try_send_all(&view, step).await;
+            let is_done = self.try_send_all(&applied, step).await;
             let is_in_doubt = |core: &Core| !is_done || is_isolated(core);
             let messages =
                 hub.read(|core| if is_in_doubt(core) { unreplicated_count(core) } else { 0 });
@@ -53,20 +53,20 @@ impl Mesh {
         }
     }
 
-    /// Waits until the linked peers have all operations in `view`. Logs a warning and returns false if replication
+    /// Waits until the linked peers have all operations in `applied`. Logs a warning and returns false if replication
     /// stalls or takes too long.
     ///
     /// Checks the links after each `step`. Gives up if the first step brings no progress, or after more than
     /// `MAX_STALLED_STEPS` later steps in a row without any. Once a step has passed, success also needs at least one
     /// peer that is still linked.
-    async fn try_send_all(&self, view: &Position, step: Duration) -> bool {
+    async fn try_send_all(&self, applied: &Position, step: Duration) -> bool {
         let hub = &self.local.hub;
         let end = clock::now() + LONGEST_HAND_OVER;
-        let mut stalled_steps_left = None;
+        let mut stalled_steps_left = None; // `None` until a step has brought progress.
         loop {
             let before = self.links();
             let is_done = |core: &Core| {
-                core.has_handed_over(view)
+                core.has_handed_over(applied)
                     && (stalled_steps_left.is_none() || linked_peers(core) > 0)
             };
             if timeout(step, hub.until_reported(is_done)).await.is_ok() {
@@ -91,11 +91,11 @@ impl Mesh {
                 break;
             }
         }
-        let (elsewhere, kept_messages) =
+        let (stored_by_peers, kept_messages) =
             hub.read(|core| (core.heard_of(), core.replica().topics().messages()));
-        match view
+        match applied
             .iter()
-            .filter_map(|(origin, next)| next.since(elsewhere.get(origin)))
+            .filter_map(|(origin, next)| next.since(stored_by_peers.get(origin)))
             .sum::<u64>()
         {
             0 => warn!(

@@ -1,4 +1,6 @@
 //! The peers that this node has connections to.
+//!
+//! The first of a peer's connections is the one on which this node sends. `stable_id` is QUIC's id of a connection.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -82,8 +84,8 @@ impl<C> Peers<C> {
         // Prefer the newest connection that the lower node id opened, since an older one may be dead.
         let is_preferred = established.initiator == own.min(node);
         let current = peer.connections.first();
-        let rank = |other: &Established<C>| other.initiator == own.min(node);
-        if current.is_none_or(|current| is_preferred || !rank(current)) {
+        let is_from_lower_id = |other: &Established<C>| other.initiator == own.min(node);
+        if current.is_none_or(|current| is_preferred || !is_from_lower_id(current)) {
             peer.connections.insert(0, established);
         } else {
             peer.connections.push(established);
@@ -135,8 +137,8 @@ impl<C> Peers<C> {
                 self.0.remove(&node);
                 PeerAction::Unlinked
             }
-            now if now == first => PeerAction::KeepConnection,
-            Some(now) => PeerAction::SendOn(now),
+            remaining if remaining == first => PeerAction::KeepConnection,
+            Some(next) => PeerAction::SendOn(next),
         }
     }
 

@@ -1,4 +1,7 @@
 //! The task that owns the links of a node. It dials peers, and decides which of them are dead.
+//!
+//! A peer is *linked* while this node has a connection to it. The *roster* is the member list that the rest of the node
+//! sees. A node has *departed* if it is known to be gone: it has left, has failed, or another node has its address.
 
 mod limit;
 mod roster;
@@ -225,7 +228,7 @@ impl MeshTask {
             self.active_connection_ids.entry(peer).or_insert_with(|| watch::channel(0).0);
         let local = Arc::clone(&self.local);
         let events = self.events.clone();
-        let is_sending = active_connection_ids.subscribe();
+        let active_id = active_connection_ids.subscribe();
         let span = info_span!(parent: Span::current(), "link", peer = %peer.short());
         let stable_id = connection.stable_id();
         self.apply_peer_action(peer, next).await; // Before anything is read: the core drops frames of a peer without a link.
@@ -237,7 +240,7 @@ impl MeshTask {
                 }
             };
             let (gone, ()) =
-                tokio::join!(link::run(Arc::clone(&local), greeted, is_sending, accept), reporting);
+                tokio::join!(link::run(Arc::clone(&local), greeted, active_id, accept), reporting);
             if link::is_closed_with(&connection, ELSEWHERE) {
                 local.hub.join_status().handle_address_taken(clock::now());
                 local.hub.warnings().note(Incident::SameAddress, "this node", local.addr);
@@ -434,11 +437,9 @@ impl MeshTask {
         let events = self.events.clone();
         let accept = async move {
             let addr = incoming.remote_address();
-            try_report_connection(
-                establish(&local, addr, incoming.into_future(), false).await,
-                &events,
-            )
-            .await;
+            let dialed = false;
+            let greeted = establish(&local, addr, incoming.into_future(), dialed).await;
+            try_report_connection(greeted, &events).await;
             let _ = events.send(MeshEvent::HandshakeEnded).await; // The mesh may be gone.
         };
         self.local.tasks.spawn(Span::current(), accept);

@@ -4,6 +4,9 @@
 //!
 //! 1. Every message in a log of this node is in `lines`, without an ending.
 //! 2. At most [`MAX_ENDED`] ended messages are remembered. `ended` lists them, oldest first.
+//!
+//! A message *ends* when it leaves its topic's log: it was acknowledged, has expired, or was dropped. A *line* is the
+//! ledger's entry for one message.
 
 use std::{
     collections::{BTreeSet, VecDeque},

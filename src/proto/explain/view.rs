@@ -132,6 +132,7 @@ impl<'a> View<'a> {
     pub fn lag_of(&self, peer: NodeId) -> Lag {
         let Some(peer_state) = self.peers.get(peer) else { return Lag::default() };
         let next = self.replica.applied().get(self.id);
+        // `have` is the position up to which the peer has confirmed each journal.
         let operations = next.get().saturating_sub(peer_state.have.get(self.id).get());
         let snapshot = peer_state.snapshot.as_ref().map_or(0, Snapshot::left);
         let queued = peer_state.control.len() + snapshot + peer_state.posted.len();

@@ -2,6 +2,8 @@
 //!
 //! A URL that the application has set is public. A loopback URL is only for a client that has dialed this node's own
 //! loopback port: behind a proxy it would be an internal address, and mean the client's machine.
+//!
+//! The *roster* is the list of the members of the cluster. *Page ports* are the loopback ports whose pages may connect.
 
 use std::{collections::BTreeSet, net::IpAddr};
 

@@ -84,6 +84,8 @@ impl UserDirs {
 
 /// Stores a secret where earlier versions look for it. If a node of such a version has just created a
 /// different secret there, returns that secret first, then `kept`.
+///
+/// `kept` is the secret from the state directory, and `path` is the file in the runtime directory.
 fn share(kept: Secret, path: &Path) -> Vec<Secret> {
     // `su` keeps `XDG_RUNTIME_DIR`, which then names another user's directory.
     if path.parent().and_then(Path::parent).is_some_and(files::is_of_another_user) {

@@ -1,4 +1,7 @@
 //! The part of the mesh's task that serves the enforcer, on a node that limits the number of nodes.
+//!
+//! The *enforcer* decides which nodes have seats. This node *refuses* a peer that exceeds the limit, and is *excluded*
+//! by a peer that refuses it.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 

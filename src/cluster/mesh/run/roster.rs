@@ -52,6 +52,7 @@ impl MeshTask {
         members.remove(&self.local.hub.id());
         let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
         let count = members.keys().filter(|node| is_linked(node)).count();
+        // The addresses from which the linked peers have answered.
         let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
         let without_seat =
             members.keys().filter(|node| is_linked(node) && self.may_be_refused(**node)).count();
@@ -60,7 +61,7 @@ impl MeshTask {
         let explained = explained.unwrap_or_default();
         let left = self.departed_nodes.iter().filter(|(_, (_, how))| *how == Departure::Left);
         let left = left.map(|(&node, _)| node).collect();
-        let vacated = self.vacated.clone();
+        let vacated = self.vacated.clone(); // The addresses whose nodes have all left.
         let links = Links { count, without_seat, members, answered, explained, left, vacated };
         self.local.hub.join_status().handle_links(links, clock::now());
     }
@@ -68,6 +69,7 @@ impl MeshTask {
     /// Logs what has happened to a peer, and how many members there are now.
     fn log_event(&self, event: &MemberEvent, members: usize) {
         let join_status = self.local.hub.join_status();
+        // A member that was lost with the backplane (the broker between the nodes) may return with it: no warning yet.
         let may_return =
             |node| join_status.reachability().awaits_after_backplane(node, clock::now());
         match event {

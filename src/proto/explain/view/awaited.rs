@@ -21,7 +21,9 @@ impl View<'_> {
             return 0;
         }
         let sessions = topic.settled();
-        let subscribers = self.subscriptions.hold(key, &topic.name, None);
+        // Each `hold` lowers a position to what its subscriptions have read: the ordinary ones, then the exclusive ones.
+        let no_readers_yet = None;
+        let subscribers = self.subscriptions.hold(key, &topic.name, no_readers_yet);
         let subscribers =
             self.subscriptions.durable.hold(topic, self.replica.origins(), subscribers);
         if sessions.is_none() && subscribers.is_none() {

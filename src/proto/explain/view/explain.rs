@@ -1,4 +1,8 @@
 //! Explains what became of a message, and why a session received it or did not, from what one node knows.
+//!
+//! The *ledger* has a *line* for each message that this node keeps or has lately dropped, with how it ended. The
+//! *flight recorder* remembers the recent events of sessions, such as joins and deliveries. A position *covers* the
+//! messages that come before it.
 
 use std::time::Instant;
 
@@ -360,7 +364,8 @@ impl View<'_> {
         let members = self.replica.topics().get(key).members.iter();
         let sessions =
             members.filter(|(session, member)| to.include(**session) && member.reaches(id)).count();
-        let mut lacking = self.replica.lacking(key, &to, id, SessionId::from_bits(0)).fuse();
+        let lowest_session = SessionId::from_bits(0);
+        let mut lacking = self.replica.lacking(key, &to, id, lowest_session).fuse();
         let waiting: Vec<_> = lacking.by_ref().take(Pending::MAX_WAITING).collect();
         let acknowledged = sessions - waiting.len() - lacking.count();
         Fate::Pending(Pending { topic, sessions, acknowledged, waiting })
