@@ -35,8 +35,7 @@ impl Replica {
         let readers = Readers {
             stable,
             settled: &|key, topic| {
-                let read_by_sessions = settled(topic, early);
-                let read = subscriptions.hold(key, &topic.name, read_by_sessions);
+                let read = subscriptions.hold(key, &topic.name, settled(topic, early));
                 subscriptions.durable.hold(topic, origins, read)
             },
             only_reader: &|topic| only_reader(topic, sessions),
