@@ -21,7 +21,7 @@ impl View<'_> {
             return 0;
         }
         let sessions = topic.settled();
-        // Each `hold` lowers a position to what its subscriptions have read: the ordinary ones, then the exclusive ones.
+        // Each `hold` lowers a position to what its subscriptions have read: first ordinary, then exclusive ones.
         let no_readers_yet = None;
         let subscribers = self.subscriptions.hold(key, &topic.name, no_readers_yet);
         let subscribers =
