@@ -83,7 +83,7 @@ impl BridgeConfig {
         if stream.is_empty() {
             return Err(InvalidBridge::NoStream);
         }
-        let (direction, preposition, topics) = match bridge.topics.clone() {
+        let (direction, link, topics) = match bridge.topics.clone() {
             #[cfg(all(feature = "redis", feature = "socketio"))]
             BridgedTopics::Unset if broker == Broker::Emitter => {
                 (Direction::Clients, "into", "clients of Socket.IO".to_owned())
@@ -92,6 +92,7 @@ impl BridgeConfig {
             _ if broker == Broker::Emitter => return Err(InvalidBridge::NoTopics),
             BridgedTopics::Unset => return Err(InvalidBridge::NoDirection),
             BridgedTopics::Into(topic) => {
+                // Any source topic will do to check the template.
                 topic_of(&topic, Some("/x")).map_err(|error| InvalidBridge::Topic(error.into()))?;
                 (Direction::Inbound(topic.clone()), "into", topic)
             }
@@ -99,7 +100,7 @@ impl BridgeConfig {
                 (Direction::Outbound(selection(&pattern)?), "from", pattern)
             }
         };
-        let default_name = || format!("{}-{preposition}-{}", plain(stream), plain(&topics));
+        let default_name = || format!("{}-{link}-{}", plain(stream), plain(&topics));
         let name = bridge.name.clone().unwrap_or_else(default_name);
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if !(1..=MAX_NAME_BYTES).contains(&name.len()) || !name.bytes().all(is_plain) {

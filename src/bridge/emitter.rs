@@ -118,7 +118,8 @@ pub(super) async fn read(task: &BridgeTask, redis: &Redis) -> Result<Infallible,
     let receiving = async {
         while let Some(message) = messages.next().await {
             let bytes = message.get_payload_bytes().len();
-            queue.push(message, bytes, 0);
+            let lost_before = 0; // Redis reports no losses.
+            queue.push(message, bytes, lost_before);
         }
     };
     tokio::select! {

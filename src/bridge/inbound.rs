@@ -88,6 +88,9 @@ impl BridgeTask {
     /// Publishes messages in their order, and waits until another node has them, too. From then on, the broker
     /// need not keep them for this bridge. Removes the messages that are done.
     ///
+    /// If the broker has lost messages just before one, a gap is published first. A message that fails for good is
+    /// skipped.
+    ///
     /// # Errors
     ///
     /// The first remaining message failed with a transient error. The caller should retry.

@@ -124,6 +124,10 @@ impl LossDetector {
 }
 
 /// Gets or creates the bridge's durable consumer. Returns it with its cursor and its loss tracker.
+///
+/// A new consumer continues after the last message that this node remembers to have read. It begins with the oldest
+/// message if the stream was made anew or is a work queue, or if a new bridge is set to start there. Otherwise it gets
+/// only new messages. Unacknowledged messages that the stream has removed meanwhile count as lost.
 async fn consumer_of(
     task: &BridgeTask,
     client: &Client,
@@ -210,6 +214,7 @@ async fn import_stream(task: &BridgeTask, client: &Client) -> Result<Infallible,
             clock::now() - since,
         );
         while read.is_empty() {
+            // Nothing is available now, so ask without a count, which waits for one message.
             read = pull(task, client, &consumer, None).await?;
         }
         let mut batch = VecDeque::with_capacity(read.len());
@@ -320,13 +325,15 @@ async fn write(
 ) -> Result<Infallible, Failure> {
     let context = context(task, client);
     context.get_stream(task.stream()).await?;
-    let outbox = task.outbox(topics, None);
+    let position_at_broker = None; // JetStream stores no position for the bridge.
+    let outbox = task.outbox(topics, position_at_broker);
     task.handle_connected();
     loop {
         let batch = outbox.next(task).await;
         forbidden.send_modify(BTreeSet::clear); // The user may have more rights by now.
         send(task, &context, forbidden, &batch).await?;
-        task.handle_sent(0, &batch.position);
+        let uncounted_messages = 0;
+        task.handle_sent(uncounted_messages, &batch.position);
         task.with_finished_ids(|done| {
             batch.messages.iter().for_each(|message| _ = done.remove(&message.id))
         });
@@ -367,6 +374,7 @@ async fn send(
             }
         });
     }
+    // A message is misplaced if the stream does not seem to cover its subject.
     let (mut misplaced, mut refused, mut failure) = (Vec::new(), Vec::new(), None);
     while let Some((message, answer)) = answers.next().await {
         match answer {

@@ -92,7 +92,8 @@ async fn publish_all(
 /// server forbids publishing.
 async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Infallible, Failure> {
     let Connection { client, mut ended, forbidden, .. } = nats.connect(|options| options).await?;
-    let outbox = task.outbox(topics, None);
+    let position_at_broker = None; // NATS stores no position for the bridge.
+    let outbox = task.outbox(topics, position_at_broker);
     task.handle_connected();
     let sending = async {
         loop {
@@ -106,7 +107,7 @@ async fn write(task: &BridgeTask, nats: &Nats, topics: &Selection) -> Result<Inf
             let mut subjects = BTreeSet::new();
             forbidden.send_if_modified(|refused| {
                 std::mem::swap(refused, &mut subjects);
-                false
+                false // Notify nobody, or this loop would wake itself.
             });
             for subject in subjects {
                 task.handle_refused(&format!("for {subject}"), &*Failure::from(FORBIDDEN));

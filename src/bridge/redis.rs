@@ -93,10 +93,8 @@ fn in_slot_of(stream: &str, key: &str) -> String {
 
 /// Reports that Redis has something other than a cursor at the key of a bridge.
 fn handle_unreadable(task: &BridgeTask, key: &str, error: &serde_json::Error) {
-    task.handle_gap(
-        0,
-        &format!("the key {key} has no valid place ({error}), so the bridge begins anew"),
-    );
+    let why = format!("the key {key} has no valid place ({error}), so the bridge begins anew");
+    task.handle_uncounted_gap(&why);
 }
 
 /// Returns whether Redis has not answered in time.
@@ -154,7 +152,7 @@ impl Cursor {
         // Reload the stream info: another node may have moved the cursor past a newer entry meanwhile.
         let info = StreamInfo::load(task.stream(), redis).await?;
         if info.is_none() && cursor.order() > (0, 0) {
-            task.handle_gap(0, "the stream has expired or was deleted while the bridge was away, perhaps with unread entries");
+            task.handle_uncounted_gap("the stream has expired or was deleted while the bridge was away, perhaps with unread entries");
             task.publish_gap(&cursor.name(&cursor.id));
         }
         cursor.fit_to_stream(task, info);
@@ -180,8 +178,8 @@ impl Cursor {
         order(&self.id)
     }
 
-    /// Rewinds the cursor if it is past the end of the stream, where it would never read another entry.
-    /// Advances the cursor to the end if all unread entries were trimmed.
+    /// Rewinds the cursor if it is past the end of the stream, where it would never read another entry. That
+    /// means that the stream was deleted or made anew. Advances it to the end if all unread entries were trimmed.
     fn fit_to_stream(&mut self, task: &BridgeTask, info: Option<StreamInfo>) {
         match info {
             None if self.order() > (0, 0) => {
@@ -191,7 +189,7 @@ impl Cursor {
             Some(info) if order(&info.last_id) < self.order() => {
                 (self.id, self.count) = (info.last_id, info.added);
                 self.generation += 1;
-                task.handle_gap(0, RECREATED);
+                task.handle_uncounted_gap(RECREATED);
                 task.publish_gap(&self.name(&self.id));
             }
             Some(info) if self.is_past_stream_end(&info) => {
@@ -200,7 +198,7 @@ impl Cursor {
                     .as_deref()
                     .filter(|first| order(first) > self.order())
                     .and(Some(0));
-                task.handle_gap(0, RECREATED);
+                task.handle_uncounted_gap(RECREATED);
                 task.publish_gap(&self.name(&self.id));
             }
             // Report the gap now: the next entry, which would reveal it, may not come for a long time.
@@ -432,6 +430,9 @@ struct SentPosition {
 }
 
 /// Appends the topics' messages to the stream in batches. Restarts at the stored position if another node writes.
+///
+/// Redis holds that position at `key`, and `stored` is the value last read there. `WATCH` makes Redis abort the next
+/// append if another node changes the key first.
 async fn append_all(
     task: &BridgeTask,
     topics: &Selection,
@@ -449,7 +450,7 @@ async fn append_all(
     task.handle_connected();
     loop {
         if stored.is_none() && task.has_forwarded() {
-            task.handle_gap(0, FORGOTTEN);
+            task.handle_uncounted_gap(FORGOTTEN);
         }
         let sent = stored.as_deref().map(serde_json::from_slice::<SentPosition>).transpose();
         let sent = sent.unwrap_or_else(|error| {

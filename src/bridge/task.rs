@@ -194,7 +194,8 @@ impl BridgeTask {
         }
     }
 
-    /// Resets the status when this node takes over the bridge.
+    /// Resets the status when this node takes over the bridge. If the bridge sends to the broker, and this node does
+    /// not know how far any node has sent, it begins at `initial_position`.
     fn begin_running(&self) {
         let mut status = self.status.lock();
         (status.is_running, status.read_cursor) = (true, None);
@@ -206,7 +207,8 @@ impl BridgeTask {
         }
     }
 
-    /// Keeps the messages in the topics' logs that no node has sent yet, so that this node can take over.
+    /// Keeps the messages in the topics' logs that no node has sent yet, so that this node can take over. For that, it
+    /// subscribes with an outbox that it never reads, and regularly replaces it with one at the newest sent position.
     async fn retain_unsent_messages(&self) {
         let Direction::Outbound(topics) = &self.config.direction else { return pending().await };
         let mut retaining_outbox =
@@ -377,7 +379,12 @@ impl BridgeTask {
                 "the broker has lost them, as in a failover to a replica that was behind, and {topic} no longer has them. A history lets the bridge send them again"
             )
         };
-        self.handle_gap(0, &why);
+        self.handle_uncounted_gap(&why);
+    }
+
+    /// Records that an unknown number of messages were gone before the bridge had read them.
+    pub(super) fn handle_uncounted_gap(&self, why: &str) {
+        self.handle_gap(0, why);
     }
 
     /// Records that messages were gone before the bridge had read them. `lost` is 0 if nobody knows how many.

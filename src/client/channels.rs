@@ -9,7 +9,7 @@
 //!    +------------------ Leaving <-----------------+
 //! ```
 //!
-//! Each call of `subscribe` or `follow` has a [`Hold`] on its channel. The client leaves the topic with the last one.
+//! Each subscriber and shared state *holds* its channel with a [`Hold`]. The client leaves the topic with the last one.
 //!
 //! A channel only decides when its frames reach the inbox. The inbox drops duplicates and queues all messages, whether
 //! they belong to the path of the connection, to a topic that the application has joined, or to a channel. The client
@@ -312,7 +312,7 @@ impl Channels {
     }
 
     /// Applies the node's answer to the pending subscription request: removes the channels that were left, and applies
-    /// each other channel's outcome. Schedules a retry if the answer is missing or invalid, or defers a channel.
+    /// each other channel's outcome. Schedules a retry if the answer is missing or invalid, or says to ask again.
     pub(super) fn handle_answer(
         &mut self,
         answer: Option<&Message>,
@@ -446,7 +446,7 @@ impl Channels {
 }
 
 impl Channel {
-    /// Creates a channel that nobody holds.
+    /// Creates a channel that no subscriber or shared state uses, so the next request leaves its topic.
     fn leaving(name: &str) -> Self {
         Self {
             phase: Phase::Leaving,
@@ -563,7 +563,7 @@ impl Channel {
             }
         }
         for message in messages {
-            inbox.queue(message, true);
+            inbox.queue_from_history(message);
         }
     }
 

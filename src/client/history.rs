@@ -177,6 +177,7 @@ impl PageReader<'_> {
                 return Err(unreachable("the client is another user now"));
             }
             let mut pause = BACKOFF.pause(attempt);
+            // Each kind of failure allows its own number of retries.
             let (page, retries) = match answer {
                 Ok(answer) if answer.status == StatusCode::OK => {
                     (self.accept_page(&answer.body), RETRIES)

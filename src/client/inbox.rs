@@ -17,7 +17,7 @@ use std::{collections::VecDeque, mem};
 
 use tokio::sync::mpsc;
 
-use self::listeners::Listeners;
+use self::listeners::{Arrival, Listeners};
 pub(super) use self::listeners::{EventSelector, ListenerId, Next, QueuedEvent};
 pub use self::person::Person;
 use super::duplicates::DuplicateFilter;
@@ -110,8 +110,8 @@ impl ReceiveQueue {
         self.live_start_position.as_deref()
     }
 
-    /// Passes a change or a gap to the shared states that follow its topic, and with `has_subscribed` to the
-    /// application too. All other frames go only to the application.
+    /// Passes a gap or a change (a message with a `version`) to the shared states of its topic, and with
+    /// `has_subscribed` to the application too. All other frames go only to the application.
     ///
     /// `has_subscribed` is true if the application has subscribed to the topic itself. If it has not, the change or gap
     /// still goes to the channel's listeners.
@@ -151,7 +151,8 @@ impl ReceiveQueue {
     fn deliver_state_event(&mut self, event: Event) {
         let queued = QueuedEvent::from(event);
         let is_gap = matches!(queued.event, Event::Gap { .. });
-        if (!self.listeners.try_deliver(&queued, false) || is_gap) && self.listeners.is_buffering()
+        if (!self.listeners.try_deliver(&queued, Arrival::Live) || is_gap)
+            && self.listeners.is_buffering()
         {
             self.listeners.buffer(queued.event);
         }
@@ -190,7 +191,7 @@ impl ReceiveQueue {
     pub(super) fn handle_message(&mut self, received: Received, cause: Option<NamedCause>) {
         let is_wanted = !self.is_push_only || self.listeners.routes_by_event_name;
         if is_wanted && self.seen.record(&received.topic, received.id, cause) {
-            self.queue(received, false);
+            self.queue(received, Arrival::Live);
         }
     }
 
@@ -215,17 +216,17 @@ impl ReceiveQueue {
     }
 
     /// Queues a message that is known to be new, for its listeners or else for `next`.
-    pub(super) fn queue(&mut self, received: Received, is_history: bool) {
+    fn queue(&mut self, received: Received, arrival: Arrival) {
         let bytes = received.message.len();
         let queued = QueuedEvent::from(Event::Message(received));
-        if !self.listeners.try_deliver(&queued, is_history) && !self.is_push_only {
+        if !self.listeners.try_deliver(&queued, arrival) && !self.is_push_only {
             self.add(queued.event, bytes);
         }
     }
 
     /// Passes a fleeting message to its listeners, or else queues it for `next`. At the limit, drops the oldest.
     fn queue_fleeting(&mut self, queued: QueuedEvent) {
-        if !self.listeners.try_deliver(&queued, false) && !self.is_push_only {
+        if !self.listeners.try_deliver(&queued, Arrival::Live) && !self.is_push_only {
             self.fleeting.push_back(queued);
             if self.fleeting.len() > Self::MAX_FLEETING {
                 self.fleeting.pop_front();
@@ -243,7 +244,7 @@ impl ReceiveQueue {
             self.notify_followers(channel, &event);
         }
         if let Event::Gap { .. } | Event::Presence { .. } | Event::PresenceRefused { .. } = event {
-            self.listeners.try_deliver(&event.clone().into(), false);
+            self.listeners.try_deliver(&event.clone().into(), Arrival::Live);
         }
         match &event {
             Event::Gap { .. } if self.is_push_only => {}
@@ -276,8 +277,8 @@ impl ReceiveQueue {
     }
 
     /// Handles a mark: a checkpoint in the node's frames, which the client confirms once the application has consumed
-    /// all earlier events. Attaches the mark to the last unconsumed event. If there is none to wait for, "passes" the
-    /// mark, which makes it ready to be confirmed.
+    /// all earlier events. Attaches the mark to the last unconsumed event. If there is none to wait for, the mark is
+    /// ready to be confirmed at once.
     pub(super) fn handle_mark(&mut self, mark: ReceivedMark) {
         if self.live_start_position.is_none() {
             self.live_start_position.clone_from(&mark.position);
@@ -370,8 +371,9 @@ impl ReceiveQueue {
         }
     }
 
-    /// Appends an event to the queue that `Client::next` reads. Messages, gaps and errors count toward the queue's
-    /// limits. While the application only uses listeners, those events are buffered for later listeners instead.
+    /// Appends an event with a payload of `bytes` to the queue that `Client::next` reads. Messages, gaps and errors
+    /// count toward the queue's limits. While the application only uses listeners, those events are buffered for later
+    /// listeners instead.
     fn add(&mut self, event: Event, bytes: usize) {
         if counts_toward_limits(&event) {
             if self.listeners.is_buffering() {

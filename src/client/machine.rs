@@ -17,6 +17,8 @@
 //! To renew its credential, a live client goes to `Waiting` with a delay of zero.
 //!
 //! A second hello may arrive if the connection continues on another node.
+//!
+//! The *hello* is the frame with which a node greets the client. *Writes* are the application's pushes and calls.
 
 mod disconnects;
 mod frames;
@@ -230,13 +232,13 @@ impl ClientMachine {
             self.nodes.race.handle_progress(now);
         }
         self.handle_sign_of_life(now);
-        self.wait_clock.handle_receiving(true, now);
+        self.wait_clock.begin_receiving(now);
     }
 
     /// Resumes the wait clock at the end of a frame or of a poll response.
     pub(super) fn handle_frame_complete(&mut self, now: Instant) {
         self.handle_sign_of_life(now);
-        self.wait_clock.handle_receiving(false, now);
+        self.wait_clock.end_receiving(now);
     }
 
     /// Handles a text frame of the node.

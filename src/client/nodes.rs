@@ -3,6 +3,10 @@
 //! The client makes one attempt at a time, in *rounds*, with a [`ReconnectBackoff`] between them. The first round has
 //! the node of the last connection, the own URLs and the learned ones. Later rounds have only the own URLs, and the
 //! learned ones are probed. An address that a drain names or that the [`ProbeRace`] finds is dialed first.
+//!
+//! A *probe* is a cheap request that asks whether a node is ready. If one finds a ready node while an attempt is
+//! silent, that address is the *winner*, and *overtakes* the attempt: the client gives the attempt up, and dials the
+//! winner.
 
 mod connect_timeout;
 mod race;
@@ -176,7 +180,8 @@ impl Nodes {
         self.backoff.handle_failure();
         // A node that has fallen silent, or keeps no connection, must not hold the client.
         let from = now + self.backoff.pause(dice);
-        self.begin_search(was_stable && !rejection.is_silent, from);
+        let prefers_last = was_stable && !rejection.is_silent;
+        self.begin_search(prefers_last, from);
         self.search.postpone(&self.current, rejection.retry_after, now);
         self.next_dial_time(dice, now)
     }

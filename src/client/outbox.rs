@@ -10,6 +10,9 @@
 //! 1. `oldest_number <= next_to_send <= first_never_sent <= end`, where `end` is the number of the next new push.
 //! 2. `queue` holds exactly the pushes `oldest_number..end`, in order, and the first was not refused.
 //! 3. `resend_at` is set exactly when a push is in flight: `oldest_number < next_to_send`.
+//!
+//! A push is *settled* once it has a result: it was acknowledged, refused or discarded. Its *serial* names it for the
+//! caller who waits for that result, and stays the same when the pushes are renumbered.
 
 use std::{
     collections::VecDeque,

@@ -205,7 +205,8 @@ impl<'a> Polls<'a> {
                 self.endpoint.address.cluster_header(),
             ];
             let within = within + self.shared.read(ClientMachine::extra_timeout_of_polls);
-            let answer = match requests.send(&protocol_headers, None, within).await {
+            let body = None;
+            let answer = match requests.send(&protocol_headers, body, within).await {
                 Ok(answer) => answer,
                 Err(err) => return ConnectionLoss::Failed(err.into()),
             };
@@ -258,7 +259,7 @@ impl<'a> Polls<'a> {
                     if answer.status == StatusCode::PAYLOAD_TOO_LARGE && pushes.len() > 1 =>
                 {
                     self.batch_bytes.store(body.len() / 2, Ordering::Relaxed);
-                    self.handle_posted([""; 0]);
+                    self.resend_pushes();
                 }
                 // A fleeting message that is too large is only dropped.
                 Ok(answer)
@@ -268,7 +269,7 @@ impl<'a> Polls<'a> {
                     return ConnectionLoss::Refused(answer);
                 }
                 Ok(_) | Err(_) => {
-                    self.handle_posted([""; 0]);
+                    self.resend_pushes();
                     sleep(POST_BACKOFF.pause(failures)).await;
                     failures = failures.saturating_add(1);
                 }
@@ -306,9 +307,11 @@ impl<'a> Polls<'a> {
             answer = second_request, if !is_long => answer,
         };
         self.shared.update_without_waking(|machine, now| {
-            machine.wait_clock.handle_posting(false, now);
+            let is_posting = false;
+            machine.wait_clock.handle_posting(is_posting, now);
             if answer.as_ref().is_ok_and(|answer| answer.status == StatusCode::OK) {
-                machine.handle_post_answered(is_long && now >= began + SLOW_POST, now);
+                let was_slow_upload = is_long && now >= began + SLOW_POST;
+                machine.handle_post_answered(was_slow_upload, now);
             }
         });
         answer
@@ -417,6 +420,11 @@ impl<'a> Polls<'a> {
             post.series = Some(series.clone());
         }
         (is_ping || !post.body.is_empty()).then_some(post)
+    }
+
+    /// Queues all unacknowledged pushes again, after a post that has brought no frames.
+    fn resend_pushes(&self) {
+        self.handle_posted([""; 0]);
     }
 
     /// Passes the frames of a post's response to the machine, and queues all unacknowledged pushes again.

@@ -47,10 +47,16 @@ impl WaitClock {
         }
     }
 
-    /// Notes whether a frame of the node is incomplete.
-    pub(super) fn handle_receiving(&mut self, is_receiving: bool, now: Instant) {
+    /// Notes that a frame of the node is incomplete.
+    pub(super) fn begin_receiving(&mut self, now: Instant) {
         self.advance(now);
-        self.is_receiving = is_receiving;
+        self.is_receiving = true;
+    }
+
+    /// Notes that the frame of the node is complete.
+    pub(super) fn end_receiving(&mut self, now: Instant) {
+        self.advance(now);
+        self.is_receiving = false;
     }
 
     /// Notes whether a long post is on its way.

@@ -6,6 +6,8 @@
 //!
 //! A handler's answer may arrive before the acknowledgement. The question is still resent in that session, because
 //! its node may die with the only copy of the handler's events.
+//!
+//! A *change* is a call, or a change of a shared state: a question that a new session must not handle again.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -130,7 +132,7 @@ impl ClientQuestions {
     /// Queues a question that may overtake pushes, and returns its key.
     pub(super) fn ask(&mut self, message: Message) -> PushKey {
         let key = self.open_next();
-        self.queue(key.clone(), message, None);
+        self.queue_unordered(key.clone(), message);
         key
     }
 
@@ -158,11 +160,12 @@ impl ClientQuestions {
                 .encode()
                 .len();
         if bytes <= MAX_MESSAGE_BYTES {
-            self.queue(key, message, None);
+            self.queue_unordered(key, message);
         } else {
             // Never send an oversized answer: the node would close the connection on every resend.
             let reason = format!("the answer has {bytes} bytes; the limit is 1 MiB");
-            self.queue(PushKey::answer(id, true), reason.into(), None);
+            let is_refused = true;
+            self.queue_unordered(PushKey::answer(id, is_refused), reason.into());
         }
     }
 
@@ -321,6 +324,11 @@ impl ClientQuestions {
         let key = PushKey::question(self.run_id, self.questions_asked);
         self.open.insert(key.clone(), false);
         key
+    }
+
+    /// Queues a request about channels or an answer. These may overtake pushes.
+    fn queue_unordered(&mut self, key: PushKey, message: Message) {
+        self.queue(key, message, None);
     }
 
     /// Queues a question or an answer for sending. An application's question has a `preceding_push`: the last one

@@ -101,7 +101,8 @@ impl<'a> HttpReader<'a> {
         let protocol_headers =
             [protocol_headers, &[(TRACKING_ID, Some(session.to_string()))]].concat();
         let mut requests = Requests::new(shared, &endpoint, Purpose::Read);
-        let answer = requests.send(&protocol_headers, None, within).await;
+        let body = None;
+        let answer = requests.send(&protocol_headers, body, within).await;
         let answer = answer.inspect_err(|_| {
             self.last_progress_at = requests.last_progress_at.unwrap_or(self.last_progress_at)
         })?;
@@ -206,6 +207,7 @@ impl<'a> Requests<'a> {
                 Ok(HttpResponse::new(head.status, &head.headers, &body))
             };
             let mut answer = pin!(answer);
+            // `io` drives the connection, and ends when that closes. The response may still be complete then.
             tokio::select! {
                 biased;
                 answer = &mut answer => (answer, true),
@@ -275,7 +277,8 @@ impl Connection {
         {
             return Ok(idle);
         }
-        let stream = connector.open(address, &address.look_up().await?, None).await?;
+        let progress_watcher = None;
+        let stream = connector.open(address, &address.look_up().await?, progress_watcher).await?;
         let (sender, io) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         Ok(Self { sender, io })

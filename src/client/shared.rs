@@ -1,5 +1,7 @@
 //! The state that the application's handles and the client's task share: the machine, and the
 //! callers that wait.
+//!
+//! A *question* is a push whose caller waits for an answer, such as a call. Pushes and questions together are *writes*.
 
 use std::{
     collections::BTreeMap,
@@ -75,6 +77,15 @@ struct PendingPush {
     result: oneshot::Sender<Result<Acknowledgement, PushError>>,
     /// The push's share of the queue's capacity, released on drop.
     _room: OwnedSemaphorePermit,
+}
+
+/// What a new session does with a question that an earlier session has already accepted.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum InNewSession {
+    /// The handler runs again, because the caller needs an answer.
+    MayRunAgain,
+    /// The handler does not run again. This is for calls, and for changes of shared states.
+    NeverRunsAgain,
 }
 
 /// The right to queue the next push or question. While its holder waits for anything, all later calls wait too.
@@ -171,7 +182,8 @@ impl Shared {
         }
     }
 
-    /// Awaits `work`, or returns `None` once `limit` has passed on the machine's `WaitClock`.
+    /// Awaits `work`, or returns `None` once `limit` has passed on the machine's `WaitClock`. That clock pauses while a
+    /// long frame occupies the connection, so each sleep is followed by another for the time that is left.
     pub(super) async fn within<T>(
         &self,
         limit: Duration,
@@ -218,7 +230,8 @@ impl Shared {
         at(&self.state.lock().machine)
     }
 
-    /// Runs `act` on the machine, and passes the results of pushes and questions to their callers.
+    /// Runs `act` on the machine, and passes the results of pushes, questions and subscriptions to their callers. Once
+    /// the client has ended, drops the senders of all other results, which ends those waits.
     fn update<T>(&self, act: impl FnOnce(&mut ClientMachine, Instant) -> T) -> T {
         let mut state = self.state.lock();
         let output = act(&mut state.machine, clock::now());
@@ -280,7 +293,8 @@ impl Shared {
         Ok(Pushed(settled))
     }
 
-    /// Waits for `work` before a write. Fails if the write would then be sent for another user.
+    /// Waits for `work` before a write. Fails if the write would then be sent for another user. If the credentials were
+    /// renewed meanwhile, first waits until a node has named their user, or the client has ended.
     pub(super) async fn as_one_user<T>(
         &self,
         work: impl Future<Output = T>,
@@ -304,7 +318,7 @@ impl Shared {
     ) -> Result<Option<Message>, AnswerError> {
         let asking = async {
             let permit = self.acquire_permit().await.or(Err(AnswerError::SessionOver))?;
-            self.ask_raw(permit, message, false).await
+            self.ask_raw(permit, message, InNewSession::MayRunAgain).await
         };
         self.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
@@ -314,21 +328,20 @@ impl Shared {
         &self,
         permit: QueuePermit<'_>,
         message: Message,
-        is_change: bool,
+        in_new_session: InNewSession,
     ) -> Result<Option<Message>, AnswerError> {
-        let answer = self.ask(permit, message, is_change).await;
+        let answer = self.ask(permit, message, in_new_session).await;
         answer.or_else(|why| {
             why.into_ask_result(self.read(|machine| machine.reports_handler_failures))
         })
     }
 
-    /// Queues a question, and waits for its answer. With `is_change`, a new session does not handle the question again
-    /// if an earlier session has accepted it. Dropping the future cancels the question.
+    /// Queues a question, and waits for its answer. Dropping the future cancels the question.
     pub(super) async fn ask(
         &self,
         permit: QueuePermit<'_>,
         message: Message,
-        is_change: bool,
+        in_new_session: InNewSession,
     ) -> Answer {
         let too_large = |error| match error {
             PushError::TooLarge { bytes, limit } => Unanswered::TooLarge { bytes, limit },
@@ -340,7 +353,7 @@ impl Shared {
         let key = {
             let mut state = self.state.lock();
             let key = state.machine.ask(message)?;
-            if is_change {
+            if in_new_session == InNewSession::NeverRunsAgain {
                 state.machine.questions.changes.insert(key.clone());
             }
             state.answer_waiters.insert(key.clone(), caller);

@@ -1,4 +1,7 @@
 //! [`SharedState`]: a topic's state, which a task loads by HTTP requests and keeps up to date.
+//!
+//! To *follow* a state is to keep such a copy. Its [`Follower`] puts the changes in order, and decides when to load
+//! again. Of a long list, the client has only a *window*: the newest rows.
 
 mod follower;
 mod loading;
@@ -30,8 +33,13 @@ use self::{
     window::Window,
 };
 use super::{
-    channels::Holder, errors::SubscribeError, handle::Client, inbox::Event, machine::ClientMachine,
-    shared::Shared, subscribing::Channel,
+    channels::Holder,
+    errors::SubscribeError,
+    handle::Client,
+    inbox::Event,
+    machine::ClientMachine,
+    shared::{InNewSession, Shared},
+    subscribing::Channel,
 };
 use crate::{
     base::{OnDrop, clock},
@@ -167,7 +175,8 @@ impl Client {
     }
 }
 
-/// Loads a state, and starts the task that keeps it up to date.
+/// Loads a state, and starts the task that keeps it up to date. The task reports each revision of the state, or why it
+/// has ended, through `status`. It stops once nobody watches that.
 #[expect(clippy::disallowed_methods, reason = "a client is no node: the task ends with its state")]
 async fn follow<S, C>(
     shared: Arc<Shared>,
@@ -271,8 +280,9 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
             follower.lock().handle_answer(number, version, clock::now());
             wake_task.notify_one();
         };
+        // Without a version, the change is taken back. This has no effect once a version is recorded.
         let _take_back = OnDrop::new(|| record_version(None));
-        let answer = channel.shared.ask_raw(permit, envelope, true).await?;
+        let answer = channel.shared.ask_raw(permit, envelope, InNewSession::NeverRunsAgain).await?;
         record_version(
             answer
                 .as_ref()
@@ -505,7 +515,8 @@ impl ChannelSubscription {
     ) -> Result<(Self, Loaded<S>), SubscribeError> {
         loop {
             // During a renewal, nobody knows yet whose state this is.
-            if !shared.wait_for_channels(ClientMachine::is_live).await {
+            let is_in_time = shared.wait_for_channels(ClientMachine::is_live).await;
+            if !is_in_time {
                 return Err(SubscribeError::TimedOut);
             }
             let subscription = Self::open(shared, topic).await?;

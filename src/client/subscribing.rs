@@ -1,4 +1,7 @@
 //! The calls with which an application subscribes to channels, and writes to them.
+//!
+//! An *envelope* is a message wrapped with the name of its channel. The *permit* is the right to queue the next push
+//! or call, and keeps them in order.
 
 mod calling;
 mod listening;
@@ -11,7 +14,7 @@ use super::{
     errors::{PushError, SubscribeError},
     handle::Client,
     outbox::Acknowledgement,
-    shared::{Pushed, QueuePermit, Shared, check_length},
+    shared::{InNewSession, Pushed, QueuePermit, Shared, check_length},
 };
 use crate::{
     id::TopicName,
@@ -171,7 +174,7 @@ impl Channel {
         let message = message.into();
         let asking = async {
             let (permit, envelope) = self.question(message).await?;
-            self.shared.ask_raw(permit, envelope, false).await
+            self.shared.ask_raw(permit, envelope, InNewSession::MayRunAgain).await
         };
         self.shared.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }

@@ -1,4 +1,7 @@
 //! The task of a client. It connects to one node after another, and does the machine's I/O.
+//!
+//! A *question* is a message with which the application on a node asks the client for an answer. A *probe* is a cheap
+//! request that asks whether a node is ready. *Writes* are the pushes and calls of the client's application.
 
 use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc};
 
@@ -55,7 +58,9 @@ pub(super) struct ClientTask {
 }
 
 impl ClientTask {
-    /// Starts the task. `ended` is dropped when the task ends.
+    /// Starts the task that keeps the client connected. If the application has set a callback with `on_question`
+    /// (`answering`), the task also passes the node's questions to it. Dropping `ended` tells the `Client` that the
+    /// task is over.
     #[expect(clippy::disallowed_methods, reason = "a client is no node: its one task ends with it")]
     pub(super) fn spawn(self, answering: Option<AnswerCallback>, ended: oneshot::Sender<()>) {
         let task = async move {
@@ -108,9 +113,10 @@ impl ClientTask {
         let endpoint = self.endpoint(&address.for_probe(), HeaderMap::new());
         let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Probe);
         let protocol_headers = [(postman::HEADER, Some(PROBE.to_owned()))];
+        let body = None;
         let answer = timeout(
             ProbeRace::PROBE_WITHIN,
-            requests.send(&protocol_headers, None, ProbeRace::PROBE_WITHIN),
+            requests.send(&protocol_headers, body, ProbeRace::PROBE_WITHIN),
         );
         ProbeResult::read(address, &answer.await.ok()?.ok()?, began)
     }
@@ -135,6 +141,7 @@ impl ClientTask {
                 self.wait().await;
                 continue;
             };
+            // `connection` counts the greetings of nodes, so it changes if this attempt reaches the session.
             let hellos_before = self.shared.read(|machine| machine.connection);
             let lost = self.run_connection(&dial).await;
             if self.shared.read(|machine| machine.connection) != hellos_before {

@@ -136,6 +136,9 @@ pub(super) async fn run(mut dialer: Dialer, path: TopicName, holder: Holder, cli
 }
 
 /// Runs one connection. Returns the close if the client must not reconnect.
+///
+/// First lets the node catch up on the client's session. Then passes the gate, attaches the session, tells the handler
+/// that it is ready or has resumed, and serves the client until the connection ends.
 async fn connect(
     dialer: &mut Dialer,
     sim_node: &SimulatedNode,
@@ -152,20 +155,22 @@ async fn connect(
     let waited = clock::now() - arrived;
     let requester = Requester::without_request(holder.principal.clone());
     let admitted = sim_node.routes.admit(&requester, path, hub::Intent::Connect).await;
+    let may_evict = false;
     let admitted = admitted.and_then(|permit| {
-        sim_node.hub.check_session(&permit, requested_session, false).map(|()| permit)
+        sim_node.hub.check_session(&permit, requested_session, may_evict).map(|()| permit)
     });
     let permit = match admitted {
         Ok(permit) => permit,
         Err(denial) => return Some(denial.close().clone()).filter(|_| denial.is_final()),
     };
+    let http_request = None;
     let attached = sim_node.hub.attach_after(
         waited,
         requested_session,
         network.fresh_session(),
         &permit,
         CONNECTED,
-        None,
+        http_request,
     );
     let mailbox = sim_node.routes.mailbox(&permit, Some(attached.session));
     let mailbox = mailbox.expect("there is a route for the path");
@@ -209,7 +214,8 @@ async fn serve(feed: &Feed, network: &Network, state: &Mutex<ClientState>) -> Cl
         let next_batch = poll_fn(|cx| {
             state.lock().push_waker = Some(cx.waker().clone());
             push(feed, state);
-            feed.poll(BUDGET, None, cx)
+            let wanted_mark = None;
+            feed.poll(BUDGET, wanted_mark, cx)
         });
         let batch = match next_batch.await {
             Ok((batch, _)) => batch,
@@ -217,7 +223,8 @@ async fn serve(feed: &Feed, network: &Network, state: &Mutex<ClientState>) -> Cl
         };
         sleep(network.latency()).await;
         apply_batch(&batch, &mut state.lock());
-        let Some((mark, _)) = feed.mark(None) else { continue };
+        let topic_of_position = None; // A simulated client keeps no position.
+        let Some((mark, _)) = feed.mark(topic_of_position) else { continue };
         sleep(network.latency()).await;
         feed.acknowledge(mark);
     }

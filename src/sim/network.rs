@@ -1,5 +1,8 @@
 //! The simulated network: which nodes run, which of them reach each other, and which of them each node
 //! believes to be alive.
+//!
+//! Such a belief is a *view*. A *cut* blocks one direction between two nodes. A link's `generation` rises whenever it
+//! is made or lost, which tells the tasks of the earlier link to end.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -166,6 +166,9 @@ impl Process {
 
 impl SimulatedNode {
     /// Starts the node `id`, which the others reach at `addr`. `today` is the time since 1970.
+    ///
+    /// Builds its application and hub, and loads its `store`. Then spawns the hub's background work and the writing of
+    /// the store, which both pause while the node is frozen.
     pub(super) fn start(
         id: NodeId,
         addr: SocketAddr,

@@ -1,4 +1,7 @@
 //! Sends the node the changes to the client's subscriptions, one request at a time.
+//!
+//! A request travels as a *question*: a push that awaits an answer. A channel is *deferred* if the node's last answer
+//! was to ask again.
 
 use std::{mem, time::Instant};
 

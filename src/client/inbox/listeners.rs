@@ -2,13 +2,15 @@
 //!
 //! An event goes to the queues of its name. Without one, it waits for `Client::next` or for a later `on`. A client that
 //! uses names and has never called `next` must not stall for such events, so it keeps only the newest of each channel.
+//!
+//! A [`Hold`] is the handle of one subscription to a channel. It is active until it is released or the channel ends.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
 };
 
-use super::{Event, Item, Person, ReceiveQueue, counts_toward_limits};
+use super::{Event, Item, Person, ReceiveQueue, Received, counts_toward_limits};
 use crate::{
     client::channels::Hold,
     id::TopicName,
@@ -41,6 +43,14 @@ pub(super) struct Listeners {
 pub(in crate::client) enum EventSelector {
     Event(&'static str),
     Presence,
+}
+
+/// How an event has reached the client.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Arrival {
+    Live,
+    /// In a page of older messages.
+    History,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -119,6 +129,11 @@ impl ReceiveQueue {
         id
     }
 
+    /// Queues a new message from a page of history.
+    pub(in crate::client) fn queue_from_history(&mut self, received: Received) {
+        self.queue(received, Arrival::History);
+    }
+
     /// Removes a listener. The last listener with a selector leaves its queue for the next one with that selector.
     pub(in crate::client) fn stop_listening(&mut self, channel: &str, id: ListenerId) {
         let Some(entries) = self.listeners.by_channel.get_mut(channel) else { return };
@@ -164,7 +179,7 @@ impl ReceiveQueue {
 
     /// Reports to the listeners of a channel's presence that the node has refused it.
     pub(in crate::client) fn refuse_presence(&mut self, topic: TopicName, reason: String) {
-        self.listeners.try_deliver(&Event::PresenceRefused { topic, reason }.into(), false);
+        self.listeners.try_deliver(&Event::PresenceRefused { topic, reason }.into(), Arrival::Live);
     }
 
     /// Moves the buffered events to the queue of `next`, when the application first calls `next`.
@@ -175,7 +190,7 @@ impl ReceiveQueue {
             return;
         }
         let last = self.unread.pop_back_if(|item| matches!(item.event, Event::Ended { .. }));
-        // The news comes last, because it may end a channel.
+        // Reports about channels and pushes (`NEWS`) sort first. They must come last, because they may end a channel.
         for queue in mem::take(&mut self.listeners.buffered).into_values().rev() {
             let topic = queue.events.iter().find_map(|queued| topic_of(&queued.event));
             if let Some(topic) = topic.filter(|_| queue.has_dropped_events).cloned() {
@@ -269,7 +284,7 @@ impl Listeners {
     ///
     /// A presence listener keeps only the latest event. `factor` multiplies the queue's size limits, and depends on
     /// whether a listener currently reads the queue.
-    pub(super) fn try_deliver(&mut self, queued: &QueuedEvent, is_history: bool) -> bool {
+    pub(super) fn try_deliver(&mut self, queued: &QueuedEvent, arrival: Arrival) -> bool {
         let event = &queued.event;
         let entries = channel_of(event).and_then(|channel| self.by_channel.get_mut(channel));
         let Some(entries) = entries else { return false };
@@ -277,7 +292,7 @@ impl Listeners {
         let mut is_taken = false;
         for ListenerEntry { listener, selector, hold, queue } in entries {
             let is_wanted = hold.is_active() && selector.is_match(event, named.as_ref());
-            if !is_wanted || is_history && hold.is_of_state() {
+            if !is_wanted || arrival == Arrival::History && hold.is_of_state() {
                 continue;
             }
             if *selector == EventSelector::Presence {

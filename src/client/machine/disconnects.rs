@@ -1,4 +1,6 @@
 //! What the client does when a connection ends, or cannot be made.
+//!
+//! An *attempt* is one try to connect. A *probe* is a cheap request that asks whether a node is ready.
 
 use std::{fmt::Display, time::Instant};
 

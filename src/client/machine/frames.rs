@@ -1,4 +1,7 @@
 //! What the client does with each frame of a node.
+//!
+//! The *hello* is the frame with which a node greets the client, and names its session and user. A *question* is a push
+//! that awaits an answer, such as a call. A *renewal* is a reconnect to present new credentials.
 
 use std::{
     collections::BTreeMap,
@@ -39,6 +42,7 @@ impl ClientMachine {
     ) {
         let is_new_connection = matches!(self.phase, Phase::Greeting { .. });
         let is_renewed = self.renewal.try_finish();
+        let was_lost = is_new_connection && !is_renewed;
         let is_new_session = !resumed || self.session.is_none_or(|(known, _)| known != session);
         self.channels.handle_hello(is_new_connection, is_new_session);
         self.connection += 1; // This node knows none of the earlier marks.
@@ -52,14 +56,9 @@ impl ClientMachine {
             }
             Some((_, before)) => {
                 if before != node {
-                    self.channels.handle_move(
-                        subscribed,
-                        is_new_connection && !is_renewed,
-                        &mut self.questions,
-                        now,
-                    );
+                    self.channels.handle_move(subscribed, was_lost, &mut self.questions, now);
                     self.inbox.handle_event(Event::Moved { node });
-                } else if is_new_connection && !is_renewed {
+                } else if was_lost {
                     // A renewal emits neither `Interrupted` nor `Resumed`.
                     self.inbox.handle_event(Event::Resumed { node });
                 }
@@ -98,15 +97,16 @@ impl ClientMachine {
                 subscribed,
                 ..
             } => {
-                let former = self.current_user.handle_hello(user, resumed, self.sent_counts());
-                if let Some(written) = former {
+                let previous_users_writes =
+                    self.current_user.handle_hello(user, resumed, self.sent_counts());
+                if let Some(written) = previous_users_writes {
                     self.discard_previous_user(written, now);
                 }
                 self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
                 self.extend_timeouts_for_handshake(series.is_some());
                 self.node_lacks_channels = !channels;
                 self.handle_hello(session, node, resumed, subscribed.as_ref(), now);
-                if mem::take(&mut self.is_session_discarded) || former.is_some() {
+                if mem::take(&mut self.is_session_discarded) || previous_users_writes.is_some() {
                     self.inbox.clear();
                     self.inbox.handle_event(Event::UserChanged { session, node });
                 }
@@ -116,7 +116,8 @@ impl ClientMachine {
             FromNode::Message { id, topic, cause, message, ask: Some(ask), .. }
                 if self.answers_questions =>
             {
-                if self.inbox.seen.record(&topic, id, cause) {
+                let is_new = self.inbox.seen.record(&topic, id, cause);
+                if is_new {
                     self.questions.handle_question(ask, message);
                 }
             }
@@ -136,8 +137,8 @@ impl ClientMachine {
                 let connection = self.connection;
                 self.inbox.handle_mark(ReceivedMark { connection, number, position });
             }
-            FromNode::Acknowledged { key, level, nodes, had } => {
-                if had {
+            FromNode::Acknowledged { key, level, nodes, had: was_accepted_earlier } => {
+                if was_accepted_earlier {
                     self.questions.handle_answer(&key, Err(Unanswered::AcceptedEarlier));
                 }
                 self.handle_acknowledged(&key, Acknowledgement { level, nodes }, now);

@@ -1,4 +1,6 @@
 //! What the client sends next, and what has to wait.
+//!
+//! A *question* is a push that awaits an answer: a call, or a request about channels. *Writes* are all kinds of pushes.
 
 use std::time::{Duration, Instant};
 
@@ -93,13 +95,14 @@ impl ClientMachine {
         if let Some(request) = self.channels.reopening_request() {
             return confirmation.or_else(|| self.questions.poll_transmit(Some(request)));
         }
+        let only_key = None; // Any request about channels may go, and any answer to the node.
         if self.is_waiting_for_channel() {
-            return confirmation.or_else(|| self.questions.poll_transmit(None));
+            return confirmation.or_else(|| self.questions.poll_transmit(only_key));
         }
         confirmation
             .or_else(|| self.questions.poll_before(self.outbox.first_unsent()))
             .or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)))
-            .or_else(|| self.questions.poll_transmit(None))
+            .or_else(|| self.questions.poll_transmit(only_key))
             .or_else(|| self.poll_fleeting())
     }
 

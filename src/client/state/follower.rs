@@ -3,6 +3,10 @@
 //!
 //! A change or a load may contain one of the client's own changes, which is shown already. Only the handler's answer
 //! says so. So whatever arrives waits briefly for the answers to the changes that were made before.
+//!
+//! The `confirmed` state is the copy without the client's own unconfirmed changes. It is *stale* if it may lack a
+//! change. After a *reset*, no change fits it until it is loaded again. Of a long list, it has only a *window*: the
+//! newest rows. A *page* adds older rows to that.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -164,7 +168,7 @@ impl<S: Clone, C> Follower<S, C> {
     /// Records the `version` that the handler has given to this client's change with this `number`. The change is shown
     /// optimistically until the state reaches that version. With `None`, it has failed, and is taken back at once.
     pub(super) fn handle_answer(&mut self, number: u64, version: Option<u64>, now: Instant) {
-        let version = version.unwrap_or(0);
+        let version = version.unwrap_or(0); // Every state has reached version 0, so the change is dropped below.
         if let Some((_, answered @ None)) = self.own_changes.get_mut(&number) {
             *answered = Some(version);
             self.highest_version = self.highest_version.max(version);
@@ -192,15 +196,14 @@ impl<S: Clone, C> Follower<S, C> {
     /// reset, it waits only a tenth of that.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let before = self.version;
-        let unanswered = self
+        let first_unanswered = self
             .own_changes
             .iter()
             .find(|(_, (_, version))| version.is_none())
             .map_or(u64::MAX, |(number, _)| *number);
-        while let Some((received, ..)) = self
-            .queue
-            .pop_front_if(|(_, at, own_change_count)| *own_change_count < unanswered || *at <= now)
-        {
+        while let Some((received, ..)) = self.queue.pop_front_if(|(_, at, own_change_count)| {
+            *own_change_count < first_unanswered || *at <= now
+        }) {
             self.accept(received);
             self.apply_pending_changes();
         }
@@ -282,6 +285,9 @@ impl<S: Clone, C> Follower<S, C> {
     }
 
     /// Records a change, a gap or the result of a load. Changes are applied later, by `apply_pending_changes`.
+    ///
+    /// A gap makes the state stale. A version that is used twice resets it, as does a page that is older than the
+    /// state. A page is dropped if the start of the window has moved since it was requested.
     fn accept(&mut self, received: ReceivedChange<S, C>) {
         match (received, self.load) {
             // A list may have been made again, up to the same version. Its window is small enough to load in any case.
@@ -390,7 +396,9 @@ impl<S: Clone, C> Follower<S, C> {
             if version > self.version {
                 let start = self.window.start;
                 let rows_before = self.window.count(&self.confirmed);
-                let apply = AssertUnwindSafe(|| (self.apply)(&mut self.confirmed, &change, false));
+                let is_pending = false;
+                let apply =
+                    AssertUnwindSafe(|| (self.apply)(&mut self.confirmed, &change, is_pending));
                 if catch_unwind(apply).is_err() {
                     return self.reset(); // A load brings the state with this change.
                 }

@@ -11,7 +11,7 @@ use crate::{
     client::{
         errors::{CallError, SubscribeError},
         handle::Client,
-        shared::Shared,
+        shared::{InNewSession, Shared},
         subscribing::{Listener, Presence},
     },
     message::{JsonError, Message, event::Event},
@@ -209,8 +209,10 @@ impl<S: Clone> LiveState<S> {
             inner.follower.lock().handle_answer(number, version, clock::now());
             inner.wake_task.notify_one();
         };
+        // Without a version, the change is taken back. This has no effect once a version is recorded.
         let _take_back = OnDrop::new(|| record_version(None));
-        let answer = inner.channel.shared.ask(permit, envelope, true).await?;
+        let answer =
+            inner.channel.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
         let reason = "the handler has not returned `Changed`".to_owned();
         let answer = answer.ok_or(JsonError::Read { reason })?;
         record_version(answer.parse_json::<Value>()?["version"].as_u64());

@@ -1,4 +1,7 @@
 //! Calls of a channel's handlers by their names.
+//!
+//! An *envelope* is a message wrapped with the name of its channel. The *permit* is the right to queue the next push
+//! or call, and keeps them in order.
 
 use std::time::Duration;
 
@@ -9,7 +12,7 @@ use crate::{
     client::{
         channels::ENDED,
         errors::{CallError, PushError},
-        shared::{QueuePermit, check_length},
+        shared::{InNewSession, QueuePermit, check_length},
     },
     message::{Message, Refusal},
 };
@@ -48,7 +51,7 @@ impl Channel {
         data: impl Serialize,
     ) -> Result<A, CallError> {
         let (permit, envelope) = self.begin_call(Message::json(&(name, data))?).await?;
-        let answer = self.shared.ask(permit, envelope, true).await?;
+        let answer = self.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
         Ok(answer.unwrap_or_else(|| Message::text("null")).parse_json()?)
     }
 

@@ -1,4 +1,6 @@
 //! [`Listener`]: the events of one name in one channel, with their types.
+//!
+//! A channel's `hold` is the handle of its subscription. It says whether that is still active, or why it was refused.
 
 use std::fmt;
 
