@@ -26,7 +26,7 @@ pub(super) struct Detours {
 impl Peers {
     /// Begins a round of progress reports to the live peers that have no link to this node, and sends them this node's
     /// stored position. A third node relays both. The rounds work through all topics. In every other round, the
-    /// `unsettled` topics, whose messages some reader still lacks, come first.
+    /// `unsettled` topics, which still keep messages for readers, come first.
     pub(crate) fn begin_detours(&mut self, unsettled: &[TopicKey], replica: &Replica) {
         if self.unlinked().is_empty() {
             self.detours = Detours::default();
