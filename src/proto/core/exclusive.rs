@@ -1,4 +1,8 @@
 //! Chooses the readers of [exclusive subscriptions](crate::proto::duties::exclusives), and records their positions.
+//!
+//! The *lease* is the right to be the only reader. Each exclusive subscription has a *record*, a named value that all
+//! nodes replicate. It says which node has the lease, and up to where the messages are handled. Setting a record to
+//! `None` removes it.
 
 use std::{
     sync::Arc,
@@ -25,6 +29,15 @@ const REPORT_EVERY: Duration = Duration::from_millis(250);
 
 /// How often an idle reader reports its position, so that the record does not expire.
 const RENEW_EVERY: Duration = Duration::from_secs(86_400);
+
+/// What a node says about the lease when it writes a position to the record.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum LeaseUse {
+    /// This node keeps reading.
+    Taken,
+    /// Any node may request the lease.
+    Free,
+}
 
 impl Core {
     /// Starts an exclusive subscription: of all subscriptions in the cluster with the same name and topics, only one
@@ -145,7 +158,7 @@ impl Core {
                 if ReaderRecord::read(&name, &self.replica)
                     .is_some_and(|(record, _)| record.by.origin == self.id)
                 {
-                    self.write_reader_position(&name, handled, false, now);
+                    self.write_reader_position(&name, handled, LeaseUse::Free, now);
                 }
             }
         }
@@ -193,7 +206,7 @@ impl Core {
                 // Record this subscription's start position, so that the first reader, on any node, does not begin
                 // after it.
                 if let Some(start) = self.subscriptions.handled(key).cloned() {
-                    self.write_reader_position(name, start, false, now);
+                    self.write_reader_position(name, start, LeaseUse::Free, now);
                 }
             }
             _ => {}
@@ -270,7 +283,7 @@ impl Core {
         if self.leaving && self.subscriptions.is_waiting(key) {
             *lease = Lease::default();
             self.subscriptions.wait(key);
-            return self.write_reader_position(name, handled, false, now);
+            return self.write_reader_position(name, handled, LeaseUse::Free, now);
         }
         let Some(rank) = lease.held() else { return };
         let may_be_outranked = lease.is_outdated() || recorded.epoch > rank.epoch(self.id);
@@ -280,9 +293,10 @@ impl Core {
         let is_requested_alone = record.number < number;
         let has_won = !is_requested_alone || !self.peers.liveness.is_alone() && self.is_caught_up();
         let may_request = !self.leaving && may_use_lease(self, now);
-        if handled.merge(&recorded.ahead) {
+        let have_others_read_further = handled.merge(&recorded.ahead);
+        if have_others_read_further {
             self.subscriptions.skip_to(key, handled.clone(), &self.replica);
-            self.write_reader_position(name, handled, true, now);
+            self.write_reader_position(name, handled, LeaseUse::Taken, now);
         } else if may_be_outranked && has_won && may_request {
             self.request_lease(key, name, Some(ReaderRecord { handled, ..recorded }), now);
         } else if is_requested_alone && has_won {
@@ -290,7 +304,7 @@ impl Core {
             let value = Some(ReaderRecord { handled, ..recorded }.encode());
             self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
         } else if is_final_report || now.saturating_duration_since(record.since) >= interval {
-            self.write_reader_position(name, handled, true, now);
+            self.write_reader_position(name, handled, LeaseUse::Taken, now);
         }
     }
 
@@ -299,9 +313,10 @@ impl Core {
         &mut self,
         name: &Arc<str>,
         handled: Position,
-        is_taken: bool,
+        lease_use: LeaseUse,
         now: Instant,
     ) {
+        let is_taken = lease_use == LeaseUse::Taken;
         let value = ReaderRecord { handled, is_taken, ..ReaderRecord::default() };
         self.update_record(name, Some(value.encode()), now);
     }

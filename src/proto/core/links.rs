@@ -1,4 +1,7 @@
 //! Links to peers: the frames that come from them, and the frames that are sent to them.
+//!
+//! A *sweep* is the core's periodic cleanup, which also asks for missing operations. A *watch* waits until a message is
+//! stored or acknowledged. During a *restore*, this node merges a peer's snapshot into its own state.
 
 use std::time::Instant;
 
@@ -14,6 +17,15 @@ use crate::{
     },
 };
 
+/// What is known about a node that is lost.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Loss {
+    /// It has only gone silent, and may still be alive.
+    MayReturn,
+    /// It has said goodbye.
+    Stopped,
+}
+
 impl Core {
     /// Handles a new link to `peer`, which has stored the operations before the position `have`. Resets what is left of
     /// an earlier link, and checks whether either node must catch up with the other. Then sends the peer this node's
@@ -23,7 +35,7 @@ impl Core {
         self.subscriptions.handle_link(&have, &self.replica);
         self.reinstate_origins_in(&have);
         self.reinstate_origin(peer);
-        self.replica.strip(&mut have);
+        self.replica.strip(&mut have); // Removes the retired nodes.
         self.audiences.departures.handle_link(&have, &self.replica);
         // The peer may know that the messages which it is about to send are handled.
         let has_read_alone = !self.exclusives.is_empty() && self.peers.linked().is_empty();
@@ -72,35 +84,37 @@ impl Core {
                 self.sync.handle_return(node);
             }
             self.peers.handle_live(node);
-            self.replica.set_alive(node, true);
+            let is_alive = true;
+            self.replica.set_alive(node, is_alive);
             self.reinstate_origin(node);
-            self.handle_live_peers_changed(false, now);
+            let is_return_awaited = false; // No peer was lost.
+            self.handle_live_peers_changed(is_return_awaited, now);
             self.sweeps.soon(now);
         }
     }
 
     /// Notes that membership reports `node` as dead, or as having left.
     pub fn handle_dead(&mut self, node: NodeId, now: Instant) {
-        self.handle_node_lost(node, true, now);
+        self.handle_node_lost(node, Loss::MayReturn, now);
     }
 
     /// Handles the loss of a node: adopts its sessions, fetches its missing operations from other peers, and rechecks
-    /// all that waited for it. `may_return` is true if the node has only gone silent and may still be alive, and false
-    /// if it is known to have stopped.
-    fn handle_node_lost(&mut self, node: NodeId, may_return: bool, now: Instant) {
+    /// all that waited for it. If the node may return, only some of its sessions are adopted at first.
+    fn handle_node_lost(&mut self, node: NodeId, loss: Loss, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now); // Without its last peer, this node would not notice a pause.
         }
         self.queues.note_news();
         // A node that this one has never met has stored nothing for it, so nothing waits for its return.
-        let is_return_awaited = may_return && self.peers.liveness.is_live(node);
+        let is_return_awaited = loss == Loss::MayReturn && self.peers.liveness.is_live(node);
         self.replica.set_alive(node, node == self.id);
         if is_return_awaited {
             self.peers.liveness.silent.insert(node);
             self.sync.minority.handle_lost(node, &self.limits, now);
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
-        if self.peers.liveness.handle_dead(node, now) {
+        let is_newly_dead = self.peers.liveness.handle_dead(node, now);
+        if is_newly_dead {
             self.waits.handle_peers_changed(now);
             self.report_closes_missed_by(node, now);
             self.adopt_orphans(now);
@@ -116,7 +130,8 @@ impl Core {
         }
     }
 
-    /// Handles a frame from `peer`.
+    /// Handles a frame from `peer`, by passing it to the part of the core that it concerns. First checks whether this
+    /// node's process was paused, so that the frame is not handled as if the node were up to date.
     pub fn handle_frame(&mut self, peer: NodeId, frame: Frame, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now);
@@ -157,12 +172,13 @@ impl Core {
                 &mut self.flight_recorder,
             ),
             Frame::Tick(tick) => {
+                // A tick tells the cluster's running time. A version that sends it also reads compressed reports.
                 peer_state.report_lane.may_compress = true;
                 if let Some((loaded_at, missed)) = self.disk.uptime.handle_peer(tick, now) {
                     ages::add(self, loaded_at, |_| missed, now);
                 }
             }
-            Frame::Goodbye => self.handle_node_lost(peer, false, now),
+            Frame::Goodbye => self.handle_node_lost(peer, Loss::Stopped, now),
             Frame::Released(released) => {
                 Takeover::of(self, released.session).handle_released(peer, released, now)
             }
@@ -282,6 +298,7 @@ impl Core {
                 if let Some(offer) =
                     peer_state.offer.as_ref().filter(|_| peer_state.snapshot.is_some())
                 {
+                    // The peer may never get the messages up to here that have left the logs already.
                     self.replica.topics_mut().ledger.skipped.clone_from(&offer.view);
                 }
                 peer_state.transmit_snapshot(limit_bytes, now)
@@ -415,7 +432,8 @@ impl Core {
     /// peers then get one cumulative confirmation soon. `None` means that the operations had been held up, so they are
     /// confirmed at once.
     pub(super) fn handle_operations_applied(&mut self, origin: Option<NodeId>, now: Instant) {
-        self.peers.confirm(origin.is_none(), now);
+        let is_urgent = origin.is_none();
+        self.peers.confirm(is_urgent, now);
         self.dependencies.check_doubts(&mut self.replica, now);
         self.handle_changes(now);
         self.apply_unblocked_reports(origin, now);
@@ -428,7 +446,7 @@ impl Core {
     /// If the peer has operations that this node lacks, of a node to which it has no link, an early sweep fetches them.
     fn handle_have(&mut self, peer: NodeId, mut have: Position, now: Instant) {
         self.reinstate_origins_in(&have);
-        self.replica.strip(&mut have);
+        self.replica.strip(&mut have); // Removes the retired nodes.
         if let Some(before) = self.peers.handle_have(peer, &have, &self.replica, now) {
             self.watches.handle_stored(&before, &have, &self.peers);
         }

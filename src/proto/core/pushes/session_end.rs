@@ -15,6 +15,9 @@
 //!
 //! A close that has overlooked pushes is [deferred](crate::proto::Replica::deferred_close). The session then accepts no
 //! further ones, and its owner closes it again once they are handled.
+//!
+//! A push is *open* until its handler has returned, and a session without one is *idle*. A push is *unstored* until it
+//! is stored safely enough to be acknowledged.
 
 use std::time::{Duration, Instant};
 
@@ -58,7 +61,7 @@ impl<'a> SessionEnd<'a> {
             if owner != core.id {
                 core.deadlines.set(*session, now + OWNER_TIMEOUT);
             }
-            self.set_attribute(ENDED, true, now);
+            self.set_flag(ENDED, Flag::Set, now);
         }
     }
 
@@ -154,7 +157,7 @@ impl<'a> SessionEnd<'a> {
     /// Closes a session once its pushes are handled, because its client is done.
     pub(crate) fn close_for_client(&mut self, now: Instant) {
         self.core.close_when_idle(self.session, CloseReason::Client, now);
-        self.set_attribute(DONE, true, now);
+        self.set_flag(DONE, Flag::Set, now);
     }
 
     /// Returns whether it is the client that has closed the session, which may still wait for its pushes.
@@ -167,7 +170,7 @@ impl<'a> SessionEnd<'a> {
     /// Keeps the session open, because its client is back.
     pub(in crate::proto::core) fn handle_return(&mut self, now: Instant) {
         self.core.pushes.cancel_close(self.session);
-        self.set_attribute(DONE, false, now);
+        self.set_flag(DONE, Flag::Removed, now);
     }
 
     /// Checks whether the session must end, and continues that end. It must if its client has said that it is done, if
@@ -219,7 +222,8 @@ impl<'a> SessionEnd<'a> {
     }
 
     /// Sets or removes an attribute of an open session, unless that changes nothing.
-    fn set_attribute(&mut self, name: &str, is_set: bool, now: Instant) {
+    fn set_flag(&mut self, name: &str, flag: Flag, now: Instant) {
+        let is_set = flag == Flag::Set;
         if self.has_attribute(name) == Some(!is_set) {
             let number = self.core.replica.next_attribute();
             let value = is_set.then(|| "true".into());
@@ -227,4 +231,11 @@ impl<'a> SessionEnd<'a> {
             self.core.commit(op, now);
         }
     }
+}
+
+/// The state of an attribute whose value does not matter.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Flag {
+    Set,
+    Removed,
 }

@@ -1,4 +1,7 @@
 //! Keeps audiences up to date with the replica.
+//!
+//! An *audience* is the list of who is present in a topic, or in the whole cluster if the topic is `None`. `grace` is
+//! how long a person stays in it after their last connection.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +14,7 @@ use crate::{
 impl Audiences {
     /// Returns the key of the audience of a topic, or of the whole cluster. A new one is built from the replica.
     ///
-    /// An audience is the list of who is present. `grace` is how long a person stays in it after their last connection.
-    /// A new audience also gets those who have left within that time and may return: each is added and removed again,
+    /// A new audience also gets those who have left within `grace` and may return: each is added and removed again,
     /// which starts the countdown.
     pub(in crate::proto) fn open(
         &mut self,
@@ -30,13 +32,13 @@ impl Audiences {
             let may_return = matches!(seen.identity, Identity::Principal(_))
                 || replica.session(seen.session).is_some();
             if may_return {
-                self.update(key, &seen, true, now);
-                self.update(key, &seen, false, now);
+                self.update_member(key, &seen, now);
+                self.remove_member(key, &seen, now);
             }
         }
         let add = |session: &SessionRecord| {
             let seen = seen_session(replica, session, grace, now);
-            self.update(key, &seen, true, now);
+            self.update_member(key, &seen, now);
         };
         match topic.map(|name| replica.topics().by_name(name)) {
             None => replica.sessions().for_each(add),
@@ -79,6 +81,18 @@ impl Audiences {
         self.merge_due_attributes(replica, now);
     }
 
+    /// Updates an audience with a session that belongs to it.
+    fn update_member(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
+        let is_member = true;
+        self.update(key, seen, is_member, now);
+    }
+
+    /// Takes a session out of an audience. If it was its person's last one, the grace time begins.
+    fn remove_member(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
+        let is_member = false;
+        self.update(key, seen, is_member, now);
+    }
+
     /// Updates a session in the audiences of the cluster and of `topics`.
     fn update_session_presence(
         &mut self,
@@ -91,7 +105,7 @@ impl Audiences {
         let Some(session) = replica.session(id) else { return };
         let seen = seen_session(replica, session, grace, now);
         if let Some(cluster) = self.find(None) {
-            self.update(cluster, &seen, true, now);
+            self.update_member(cluster, &seen, now);
             self.schedule_attribute_rebuild(cluster, &seen, now);
         }
         for topic in topics.iter().filter_map(|&key| replica.topics().try_get(key)) {
@@ -118,7 +132,7 @@ impl Audiences {
         let names = topics.iter().filter_map(|&key| replica.topics().try_get(key));
         for topic in names.map(|topic| Some(&topic.name)).chain([None]) {
             if let Some(key) = self.find(topic) {
-                self.update(key, &seen, false, now);
+                self.remove_member(key, &seen, now);
                 self.schedule_attribute_rebuild(key, &seen, now);
             }
         }
