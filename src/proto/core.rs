@@ -12,6 +12,10 @@
 //! An operation of this node goes into its journal, is applied to the replica, and is sent to peers from the
 //! journal's tail. Operations of other nodes arrive as frames and are applied to the same replica. Sessions
 //! that are attached here read the replica's logs.
+//!
+//! The *driver* is the code that calls the core and carries out its outputs: in a node, the hub. A *cause* says why a
+//! message is published, and serves as its idempotency key. To *follow* operations is to make all nodes apply this
+//! node's next operations only after them.
 
 mod disk;
 mod exclusive;
@@ -229,12 +233,9 @@ impl Core {
         let time = match self.replica.topics().by_name(topic) {
             Some(topic) => topic.log.next_time(today, self.id, now),
             None => {
-                let gone = self.replica.topics().gone(topic);
-                gone.map_or(Time::NONE, |gone| gone.last.time()).next(
-                    Duration::ZERO,
-                    today,
-                    self.id,
-                )
+                let dropped_topic = self.replica.topics().gone(topic);
+                let last_time = dropped_topic.map_or(Time::NONE, |gone| gone.last.time());
+                last_time.next(Duration::ZERO, today, self.id)
             }
         };
         let message = time.stamp(message);
@@ -437,6 +438,9 @@ impl Core {
     }
 
     /// Handles the replica's queued changes in order, including those that the handling itself causes.
+    ///
+    /// Applying an operation to the replica queues a `Change` for each of its effects. This passes each change to
+    /// presence, and then to the parts of the core that it concerns.
     fn handle_changes(&mut self, now: Instant) {
         if self.replica.is_handling_changes() {
             return; // Nested handling of thousands of changes would overflow the stack.
@@ -490,7 +494,9 @@ impl Core {
                     self.wake_readers(topic);
                 }
                 Change::MembershipChanged { session, topic } => {
-                    if self.attachments.follow(session, topic, self.replica.topics()) {
+                    let awaits_gate =
+                        self.attachments.follow(session, topic, self.replica.topics());
+                    if awaits_gate {
                         let topic = self.replica.topics().get(topic).name.clone();
                         self.queues.push(CoreEvent::Held { session, topic });
                     }

@@ -48,6 +48,7 @@ impl Core {
             }
             Frame::Report(report) => self.try_load_report(&report, now),
             Frame::Tick(tick) => {
+                // A tick records that time has passed. The idempotency keys age by that time.
                 self.replica.keys.skip(tick.elapsed);
                 self.disk.uptime.load_tick(tick, self.calendar.at(now));
                 true
@@ -59,6 +60,8 @@ impl Core {
     /// Ends the loading of the store, after the last record. Messages, idempotency keys and scheduled messages get the
     /// age that they have reached meanwhile. If the store had any operations, this node counts as behind until it has
     /// caught up with its peers.
+    ///
+    /// The flight recorder, the sessions' diagnostic history, is told that it is complete only from now on.
     pub fn finish_loading(&mut self, now: Instant) {
         self.audiences.departures.clear(); // These sessions left before this node started.
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
@@ -175,9 +178,9 @@ impl Core {
         // Replay does not repeat the earlier node's trimming. So trim the messages that all sessions have,
         // before a limit drops those that some session may still lack.
         if self.replica.topics().get(key).log.is_crowded() {
-            let settled = self.subscriptions.received_by_all_readers(key, &self.replica);
+            let received_by_all = self.subscriptions.received_by_all_readers(key, &self.replica);
             let applied = self.replica.applied().clone();
-            self.replica.topics_mut().trim(key, settled.as_ref(), &applied, now);
+            self.replica.topics_mut().trim(key, received_by_all.as_ref(), &applied, now);
         }
         true
     }

@@ -26,7 +26,8 @@ impl Core {
         for node in self.peers.readers_of(topic, MAX_SCANNED_SESSIONS, &self.replica) {
             if let Some(peer) = self.peers.get_mut(node).filter(|peer| peer.linked) {
                 let dropped = peer.fleeting.push(message.clone());
-                self.flight_recorder.count_fleeting(0, dropped);
+                let given_to_clients = 0;
+                self.flight_recorder.count_fleeting(given_to_clients, dropped);
                 self.peers.wake(Lane::Journal, Some(node));
             }
         }

@@ -34,6 +34,7 @@ impl Core {
         if let Some(now) = self.flight_recorder.now() {
             self.check_exclusives(now); // Their last positions belong to what is handed over.
         }
+        // Ask every peer to confirm this node's journal at once.
         self.peers.await_copies(usize::MAX, self.replica.applied());
         // Sweep at once, so that other nodes can take over this node's duties.
         self.sweeps.set(self.flight_recorder.now().or_else(|| self.sweeps.due()));
@@ -73,8 +74,9 @@ impl Core {
             return Err(Refused::TopicClosed);
         }
         let topics = self.replica.topics();
-        let is_open = || topics.find(topic).is_some() || topic.private_session().is_some();
-        if topics.named() < self.limits.topics || is_open() {
+        let needs_no_room = || topics.find(topic).is_some() || topic.private_session().is_some();
+        let public_topics = topics.named();
+        if public_topics < self.limits.topics || needs_no_room() {
             return Ok(());
         }
         self.evict_topics(self.limits.topics.saturating_sub(1), now);

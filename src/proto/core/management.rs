@@ -1,5 +1,9 @@
 //! Decisions of an operator for the whole cluster: to withdraw messages, to close and open topics, to
 //! make clients connect again, and to take their access away.
+//!
+//! A *record* is a named value that all nodes replicate. A record that is updated to `None` has no value, and only
+//! notes that a decision was made. To *follow* operations is to make all nodes apply this node's next operations only
+//! after them.
 
 use std::time::Instant;
 
@@ -60,6 +64,7 @@ impl Core {
         if previous_closure.is_none() && !closures.have_room() {
             return Err(Refused::TooManyClosed);
         }
+        // Number the decisions about this topic, so that the later one wins on every node.
         let turn = previous_closure.map_or(0, |closure| closure.turn.saturating_add(1));
         self.commit(Op::TopicClosure { topic: topic.clone(), turn, is_closed }, now);
         Ok(())
@@ -117,7 +122,8 @@ impl Core {
         let mut sessions_to_end = Vec::new();
         for (session, consequence) in dismissal.consequences(&self.replica) {
             if matches!(consequence, Consequence::Ends) {
-                let (close, news) = (dismissal.close.clone(), unconfirmed_notices(self, session));
+                let close = dismissal.close.clone();
+                let news = unconfirmed_notices(self, session);
                 self.queues.push(CoreEvent::Dismissing { session, close, news });
             }
             if by != self.id && self.replica.owner(session) != Some(self.id) {
@@ -145,11 +151,11 @@ impl Core {
     /// is the client of its session. If a transport disconnects gracefully, it is only notified, and ends the
     /// connection itself.
     pub(super) fn handle_resumed(&mut self, topic: &TopicName, now: Instant) {
-        let open_topic = self.replica.topics().by_name(topic);
+        let known_topic = self.replica.topics().by_name(topic);
         let sessions: Vec<_> = match topic.private_session() {
             Some(session) => vec![session],
             None => {
-                open_topic.into_iter().flat_map(|topic| topic.members.keys().copied()).collect()
+                known_topic.into_iter().flat_map(|topic| topic.members.keys().copied()).collect()
             }
         };
         for session in sessions {

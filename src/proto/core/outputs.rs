@@ -1,4 +1,6 @@
 //! The outputs of the core: what its driver must do after each input.
+//!
+//! The *driver* is the code that calls the core and carries out its outputs: in a node, the hub.
 
 use std::{
     collections::{BTreeSet, VecDeque},

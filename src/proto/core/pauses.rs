@@ -1,4 +1,8 @@
 //! Keeps a node's [`SyncState`](crate::proto::replication::sync_state) up to date, and acts when it changes.
+//!
+//! A *pause* is a time in which the node's process did not run. Afterwards the node sends its peers a *probe*, and
+//! waits for their answers. A *lease* is the right to be the only reader of an exclusive subscription. The *driver* is
+//! the code that calls the core and carries out its outputs: in a node, the hub.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +21,8 @@ impl Core {
     /// If the wait after a pause ends without any linked peer, another node may have taken over this node's exclusive
     /// subscriptions, so their leases are marked as outdated.
     pub(super) fn check_pause(&mut self, now: Instant) {
-        if let Some(pause) = self.sync.handle_awake(!self.peers.liveness.is_alone(), now) {
+        let has_peers = !self.peers.liveness.is_alone();
+        if let Some(pause) = self.sync.handle_awake(has_peers, now) {
             handle_pause(self, pause, now);
         }
         update_ledger_freshness(self, now);

@@ -1,4 +1,6 @@
 //! Presence: [audiences](crate::proto::Audience), and the attributes of sessions.
+//!
+//! An *audience* is the list of who is present in a topic, or in the whole cluster. A *principal* is a user.
 
 use std::{collections::BTreeSet, time::Instant};
 
@@ -69,7 +71,7 @@ impl Core {
         self.check_not_leaving()?;
         let record = self.replica.session(session).ok_or(Refused::NoSession)?;
         let current = self.replica.attributes(session).ok_or(Refused::NoSession)?;
-        // The same value is news if another session of the user has set a different one since.
+        // The same value counts as a change if another session of the user has set a different one since.
         let user = record.holder.principal.iter();
         let is_changed = current.get(name).map(|json| &**json) != value
             || user

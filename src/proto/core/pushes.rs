@@ -1,4 +1,8 @@
 //! Accepts the [pushes](crate::proto::pushing::pushes) of clients, acknowledges them, and hands them to handlers.
+//!
+//! A push is *open* until its handler has returned, and a session without one is *idle*. A push is *unstored* until it
+//! is stored safely enough to be acknowledged. `key.answered()` is set if the push is the client's reply to a request
+//! of the server. To *follow* operations is to make all nodes apply this node's next operations only after them.
 
 pub(super) mod posts;
 mod receipts;
@@ -43,7 +47,8 @@ impl Core {
         message: &Message,
         now: Instant,
     ) -> Push {
-        self.push_for(attachment, None, key, message, PushFacts::of_key(key), now)
+        let post = None; // The push came over the connection.
+        self.push_for(attachment, post, key, message, PushFacts::of_key(key), now)
     }
 
     /// Accepts a push from the client of `attachment`, with the `facts` that its transport knows about it. A repeated
@@ -241,7 +246,8 @@ impl Core {
         if self.lacks_peers() {
             for UnacknowledgedPush { attachment, post, .. } in self.pushes.take_unstored() {
                 if let Some(post) = post {
-                    self.posts.finish_pending(post, None, &mut self.peers);
+                    let acknowledgement = None;
+                    self.posts.finish_pending(post, acknowledgement, &mut self.peers);
                 }
                 self.ask_to_reconnect(attachment, now);
             }

@@ -1,4 +1,7 @@
 //! Attachments: clients attach to sessions, read messages, and acknowledge them.
+//!
+//! The *flight recorder* keeps the sessions' diagnostic history. A *watch* waits until a message is acknowledged.
+//! `Attachments::follow` starts, updates or stops a connection's reader of a topic, to match the session's membership.
 
 pub(super) mod delayed_confirmation;
 pub(super) mod final_messages;
@@ -49,7 +52,8 @@ impl Core {
             let topic = |topic| self.replica.topics().get(topic);
             let awaits_position = !attachment.has_shared_position
                 && self.waits.fence(attachment.session).is_some_and(|fence| fence.blocks_delivery);
-            if is_slow || awaits_position && !attachment.has_told() {
+            let has_stated_position = attachment.has_told();
+            if is_slow || awaits_position && !has_stated_position {
                 attachment.waiting = true;
                 return;
             }
@@ -62,7 +66,7 @@ impl Core {
             let mark = (key.number(), attachment.last_mark().get());
             self.flight_recorder.give(session, mark, delivered_ids);
             if batch.is_late {
-                self.flight_recorder.overtake();
+                self.flight_recorder.overtake(); // Counts a client that was too slow.
             }
             for gap in &batch.gaps {
                 self.flight_recorder.record(session, SessionEvent::Gap(Box::new(gap.clone())));
@@ -211,7 +215,7 @@ impl Core {
             .filter(|&key| self.is_slow_consumer(key))
             .collect();
         for key in slow {
-            self.flight_recorder.overtake();
+            self.flight_recorder.overtake(); // Counts a client that was too slow.
             self.detach(key, Detachment::Slow, self.limits.session_kept, now);
             self.queues.push(CoreEvent::AttachmentEnded { key, why: Ended::Slow });
         }
@@ -229,7 +233,8 @@ impl Core {
         positions: Vec<(TopicKey, Position)>,
     ) {
         for (topic, position) in positions {
-            if self.replica.acknowledge(session, topic, &position) {
+            let has_moved = self.replica.acknowledge(session, topic, &position);
+            if has_moved {
                 self.watches.handle_session(session, &mut self.replica);
                 self.schedule_session_report(session, topic);
             }
@@ -373,7 +378,8 @@ impl Core {
             }
             self.attachments.wake(attachment);
         }
-        if self.replica.acknowledge(session, key, &position) {
+        let has_moved = self.replica.acknowledge(session, key, &position);
+        if has_moved {
             self.watches.handle_session(session, &mut self.replica);
             self.schedule_session_report(session, key);
             self.attachments.follow(session, key, self.replica.topics());

@@ -57,10 +57,11 @@ impl Core {
         candidates.dedup();
         let is_urgent = overdue_count > 0; // Positions must stay short.
         let at_most = self.limits.steps_at_once().saturating_mul(MESSAGES_PER_STEP);
+        // Each log first caches how far its readers must have read. That may take several calls.
         if !is_urgent && !self.replica.topics_mut().summarize(&candidates, at_most) {
-            return; // The next call continues the summary.
+            return;
         }
-        // A node of an earlier version does not know a topic's past, and would count those messages as unread.
+        // A node of an earlier version would count the kept messages of retired nodes as unread.
         let has_old_peer = self.peers.live().any(|peer| peer.needs_all_messages.is_none());
         for batch in self.replica.topics().keys_in_memory_order().chunks(preload::BATCH) {
             self.replica.topics().preload_positions(batch);
@@ -89,7 +90,8 @@ impl Core {
     /// name that node again, so the read positions of all topics are stored and reported again. Does nothing if the
     /// node is not retired.
     pub(super) fn reinstate_origin(&mut self, origin: NodeId) {
-        if self.replica.recall(origin) {
+        let was_retired = self.replica.recall(origin);
+        if was_retired {
             self.large.clear_indexes();
             let topics = self.replica.topics().keys();
             for &topic in &topics {
@@ -198,14 +200,16 @@ impl Core {
         self.forget_nodes(nodes, now);
     }
 
-    /// Drops what is kept for nodes that have been retired.
+    /// Drops what is kept for nodes that have been retired. Then applies the peers' reports of read positions, and the
+    /// suspended operations, that waited only for operations of those nodes.
     pub(super) fn forget_nodes(&mut self, nodes: &[NodeId], now: Instant) {
         self.large.clear_indexes();
         for &node in nodes {
             self.peers.forget(node);
             self.dependencies.forget(node);
         }
-        self.apply_unblocked_reports(None, now); // Reports no longer wait for their operations.
+        let sole_origin = None;
+        self.apply_unblocked_reports(sole_origin, now); // Reports no longer wait for their operations.
         self.dependencies.check_doubts(&mut self.replica, now);
     }
 }

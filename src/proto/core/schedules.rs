@@ -1,4 +1,6 @@
 //! Accepts [scheduled messages](crate::proto::duties::schedules), and publishes them when they are due.
+//!
+//! Each scheduled message is a *record*, a named value that all nodes replicate. Setting it to `None` removes it.
 
 use std::time::{Duration, Instant};
 
@@ -104,8 +106,14 @@ impl Core {
             else {
                 continue;
             };
-            let (message, cause) = (due.message.clone(), Some(due.cause()));
-            match self.publish_because(&due.plan.topic, Recipients::Everyone, message, cause, now) {
+            let (message, idempotency_key) = (due.message.clone(), Some(due.cause()));
+            match self.publish_because(
+                &due.plan.topic,
+                Recipients::Everyone,
+                message,
+                idempotency_key,
+                now,
+            ) {
                 Err(Refused::NoRoom) => self.schedules.retry(name, now),
                 _ => self.update_record(&name, due.repetition(self.calendar.at(now), now), now),
             }

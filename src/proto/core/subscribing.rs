@@ -38,6 +38,9 @@ impl Core {
     /// Returns what a subscription reads next, as far as `budget` allows. If that is nothing,
     /// the subscription is [woken](super::Outputs::subscriptions) once there is something.
     /// Returns `None` for a subscription that has ended.
+    ///
+    /// It reads nothing while a snapshot is being restored, or while this node may have lost the right to read an
+    /// exclusive subscription. On a node that is stopping, an exclusive subscription gets no further messages.
     pub fn read_subscription(
         &mut self,
         key: SubscriptionKey,

@@ -3,6 +3,9 @@
 //!
 //! What grows with the number of sessions or topics is done in slices. The next slice is due at once, so the driver
 //! only has to release its lock in between.
+//!
+//! A *sweep* is one round of this cleanup. An *orphan* is a session whose owner is gone, and to *adopt* it is to claim
+//! it without its client. The *driver* is the code that calls the core and carries out its outputs: in a node, the hub.
 
 use std::time::{Duration, Instant};
 
@@ -191,8 +194,13 @@ impl Core {
         // A node that is catching up does not know yet who waits for a message.
         let is_behind = self.sync.is_waiting() && !self.is_caught_up();
         let stable = if is_behind { &Position::new() } else { stable };
-        let settled = self.subscriptions.received_by_all_readers(key, &self.replica);
-        self.replica.topics_mut().trim(key, settled.as_ref(), stable, self.sync.time_for_ages(now));
+        let received_by_all = self.subscriptions.received_by_all_readers(key, &self.replica);
+        self.replica.topics_mut().trim(
+            key,
+            received_by_all.as_ref(),
+            stable,
+            self.sync.time_for_ages(now),
+        );
         self.attachments.note_log_changed(key);
         let topic = self.replica.topics().get(key);
         steps + topic.members.len() + length_before - topic.log.len()
@@ -213,7 +221,7 @@ impl Core {
     fn finish_topic_check(&mut self, key: TopicKey, now: Instant) {
         self.close_slow_consumers(key, now);
         self.subscriptions.close_if_idle(key, self.replica.topics());
-        self.replica.topics_mut().settle(key, now);
+        self.replica.topics_mut().settle(key, now); // Closes the topic if it is idle.
     }
 
     /// Ends the memberships of this node's sessions that have left `topic` and have received all they were to
@@ -260,7 +268,7 @@ impl Core {
         {
             Threshold::Topics.record_crossed();
             self.subscriptions.close_if_idle(key, self.replica.topics());
-            self.replica.topics_mut().settle(key, now);
+            self.replica.topics_mut().settle(key, now); // Closes the topic if it is idle.
         }
     }
 
@@ -268,9 +276,10 @@ impl Core {
     /// of dead nodes and retires those nodes. It also retries or ends what has been waiting: throttled clients, missing
     /// operations, deferred closes and incomplete snapshots.
     fn retransmit_and_clean_up(&mut self, now: Instant) {
-        let unsettled = self.large.next_repeated(self.replica.topics());
-        self.peers.repeat(&unsettled, self.replica.applied());
-        self.peers.begin_detours(&unsettled, &self.replica);
+        let topics_to_report = self.large.next_repeated(self.replica.topics());
+        self.peers.repeat(&topics_to_report, self.replica.applied());
+        // A detour takes a report to a peer through a third node.
+        self.peers.begin_detours(&topics_to_report, &self.replica);
         self.watch_strangers(now);
         self.announce_needs();
         DelayedConfirmation::announce_unawaited_topics(self);
@@ -296,8 +305,8 @@ impl Core {
     fn watch_strangers(&mut self, now: Instant) {
         let origins = self.replica.known().iter().map(|(origin, _)| origin);
         let owners = self.replica.owners();
-        let followed = self.dependencies.waited_for();
-        let referenced_nodes = origins.chain(owners).chain(followed);
+        let waited_for = self.dependencies.waited_for();
+        let referenced_nodes = origins.chain(owners).chain(waited_for);
         let referenced_nodes =
             referenced_nodes.filter(|&node| !self.replica.is_retired(node)).collect();
         for node in self.peers.liveness.watch_strangers(referenced_nodes, now) {

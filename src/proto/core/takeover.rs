@@ -1,4 +1,9 @@
 //! [`Takeover`]: how a session moves from node to node, and what its earlier owners report to the new one.
+//!
+//! The *handover* (`Released`) is what an owner sends to the node that has claimed its session. Without it, the new
+//! owner sends each peer a *query* about its claim. A connection's `evidence` says how well it proves that its client
+//! is at this node. A claim is *weak* if it does not prove that. To *follow* operations is to make all nodes apply this
+//! node's next operations only after them.
 
 use std::{
     collections::BTreeSet,
@@ -128,7 +133,7 @@ impl<'a> Takeover<'a> {
                 fence.expect_handover(claim.epoch);
             }
             core.waits.has_asked |= can_answer;
-            core.attachments.recall(*session);
+            core.attachments.recall(*session); // Takes its reader back, if that is lent.
         } else if core.is_taking_over(*session) {
             core.waits.raise_fence(*session, &core.peers, now); // The answers so far were about a lower claim.
         }
@@ -164,7 +169,8 @@ impl<'a> Takeover<'a> {
                 session_state.session.presence = Presence::Attached;
                 let claim = self.claim(session_state, now);
                 if let Some(attachment) = self.core.attachments.of_mut(session) {
-                    attachment.evidence = ConnectionClaim::new(claim.epoch, true);
+                    let is_weak = true;
+                    attachment.evidence = ConnectionClaim::new(claim.epoch, is_weak);
                 }
                 self.begin(claim, winner, now);
             }
@@ -185,6 +191,7 @@ impl<'a> Takeover<'a> {
         for (topic, position) in &released.positions {
             if let Some(topic) = core.replica.topics().find(topic) {
                 core.handle_acknowledged(*session, vec![(topic, position.clone())]);
+                // Update the connection's reader with the new position.
                 core.attachments.follow(*session, topic, core.replica.topics());
             }
         }
@@ -214,7 +221,7 @@ impl<'a> Takeover<'a> {
         let known = core.replica.session(*session).map(|known| known.claim);
         if known.is_some_and(|known| known.node == core.id && known < claim) {
             if !core.is_taking_over(*session) {
-                core.replica.note_work(*session);
+                core.replica.note_work(*session); // The next owner must apply all that this node has done.
             }
             core.waits.raise_fence(*session, &core.peers, now).yield_to_higher_claim();
             PushScheduler::of(core, *session).advance(now);
@@ -274,7 +281,7 @@ impl<'a> Takeover<'a> {
         if wait.fence.is_none() {
             // An earlier owner's handler may have returned meanwhile. The next owner must not run its push again.
             core.follow_handled_pushes(*session, now);
-            core.replica.note_work(*session);
+            core.replica.note_work(*session); // The next owner must apply all that this node has done.
         }
         let Some(session_state) = core.replica.state_of(*session) else { return };
         let may_run_pushes = wait.fence.is_none() && !is_in_doubt;

@@ -3,6 +3,9 @@
 //! Each is a replicated record, so it outlives the node that accepted it. When it is due, a node chosen by
 //! hash publishes it. If that node has died, the next in rank does so a second later. Both use the same
 //! idempotency key, so the message counts once.
+//!
+//! A record is a named value that all nodes share. Its *plan* is the `ScheduleRecord` in that value: the topic, the
+//! delay and the period.
 
 use std::{
     sync::Arc,

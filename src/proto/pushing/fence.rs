@@ -14,6 +14,9 @@
 //! When the last owner learns of the new claim, it sends a handover, if it had the right to run the pushes. The
 //! handover is only a shortcut. Without it, the new owner queries every live peer until that peer answers. A peer that
 //! answers has given the right up, or names a higher claim.
+//!
+//! A *handover* (`Released`) says how far the client has read, which pushes still run, and which operations the new
+//! owner must apply first. A *runner* is a node that runs a push.
 
 use std::time::{Duration, Instant};
 

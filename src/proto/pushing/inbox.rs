@@ -9,6 +9,10 @@
 //!   unknown ------------->   open   -------------------------------> done
 //! ```
 //!
+//! Here a *run* is one start of the client, which numbers its pushes in order. A push's key is either such a number or
+//! a name. A *runner* is the node that has begun to handle a push, and the push's *effects* are the messages that its
+//! handler has published.
+//!
 //! # Invariants
 //!
 //! 1. For each run of the client, every number below `next` is open, done or missing, and no number

@@ -4,6 +4,9 @@
 //! that operation is stored as [`Durability`] asks. The push is open until the handler has returned. The node
 //! that owns the session calls the handler, and is its [runner](super::runner) from then on. If that node dies before
 //! the handler has returned, the next owner calls its own handler.
+//!
+//! A push is *unstored* until it can be acknowledged. A client *waits for room* if its push was put off, for example
+//! because its session has too many open ones.
 
 use std::{
     collections::{BTreeMap, VecDeque},

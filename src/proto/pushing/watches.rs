@@ -1,6 +1,9 @@
 //! Watches, which report when a message is settled, stored by other nodes, or on this node's disk. A watch is
 //! checked again only when something changes that concerns it.
 //!
+//! A message is *settled* once all its recipients have acknowledged it, or it was dropped or withdrawn. Its *ending*
+//! says which. A *verdict* is the result of a watch. The *ledger* remembers what has become of recent messages.
+//!
 //! # Invariants
 //!
 //! 1. A message that is watched until it is settled has a *laggard*: a session that has not acknowledged it

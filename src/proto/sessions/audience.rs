@@ -8,6 +8,8 @@
 //! the replica, and dropped once it is unused. So nodes never ask each other who is present, and a
 //! join costs as much in a large audience as in a small one.
 //!
+//! A principal is a user. An audience lists who is present, and a *watch* observes only some users of one audience.
+//!
 //! # Invariants
 //!
 //! 1. A present person has an attached session, or a time at which the person leaves.
@@ -294,7 +296,9 @@ impl Audiences {
         let Some(audience) = self.audiences.get(&watch.audience) else { return Vec::new() };
         let here = watch.people.iter().filter_map(|principal| {
             let identity = Identity::Principal(principal.clone());
-            Some(audience.people.get(&identity)?.describe(&identity, audience.topic.as_ref(), 0))
+            let listed_sessions = 0;
+            let person = audience.people.get(&identity)?;
+            Some(person.describe(&identity, audience.topic.as_ref(), listed_sessions))
         });
         here.collect()
     }
@@ -346,7 +350,8 @@ impl Audiences {
                 if let Err(at) = person.sessions.binary_search(session) {
                     person.sessions.insert(at, *session);
                 }
-                if person.attributes.merge(&seen.attributes) {
+                let have_attributes_changed = person.attributes.merge(&seen.attributes);
+                if have_attributes_changed {
                     self.report(key, identity);
                 }
             }

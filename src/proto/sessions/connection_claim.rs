@@ -99,7 +99,7 @@ impl ConnectionClaim {
         let epoch = winner.session.claim.epoch;
         let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
         if winner.session.presence != Presence::Attached {
-            LostClaimAction::Reclaim // An adoption has no client.
+            LostClaimAction::Reclaim // The winner has taken the session over without a client.
         } else if is_away || !is_weak && self.successor == Some(winner.session.claim) {
             LostClaimAction::Superseded
         } else if !self.is_weak && (is_weak || epoch <= self.epoch.next()) {

@@ -167,11 +167,12 @@ impl Membership {
         let (earlier, later) =
             if other.stamp > self.stamp { (&*self, &other) } else { (&other, &*self) };
         // A leave does not carry the choice, and an earlier version passes a join on without it.
-        let is_silent = later.until.is_some() || later.stamp == earlier.stamp;
+        let may_omit_choice = later.until.is_some() || later.stamp == earlier.stamp;
         self.choice = match later.choice {
-            Choice::UNRECORDED if is_silent => earlier.choice,
+            Choice::UNRECORDED if may_omit_choice => earlier.choice,
             choice => choice,
         };
+        // `carried` is the last claim that included the membership, and `until` its end after a leave.
         if other.stamp == self.stamp {
             self.carried = self.carried.max(other.carried);
         } else if other.stamp > self.stamp {

@@ -26,13 +26,13 @@ pub(in crate::proto::core) fn add(
     drop_expired(core, now);
 }
 
-/// Trims the logs to which a store or a snapshot has brought expired messages.
+/// Trims the logs to which a store or a snapshot has brought expired messages. Does nothing during a restore.
 pub(in crate::proto::core) fn drop_expired(core: &mut Core, now: Instant) {
-    let stable = core.peers.stable(core.replica.applied());
+    let stored_by_all = core.peers.stable(core.replica.applied());
     for key in core.replica.topics().keys() {
         let has_expired = core.replica.topics().get(key).log.expired(Some(now)).next().is_some();
         if has_expired && core.restoring.is_none() {
-            core.trim_log(key, &stable, now);
+            core.trim_log(key, &stored_by_all, now);
         }
     }
 }

@@ -52,7 +52,7 @@ impl Restoration {
         self.due
     }
 
-    /// Holds back an operation of another node until the snapshot is restored.
+    /// Holds back an operation of another node until the snapshot is restored. Drops it if the buffer is full.
     pub(in crate::proto::core) fn hold(&mut self, id: MessageId, op: Op, encoded: Encoded) {
         let is_full =
             self.buffered_ops.len() >= MAX_HELD || encoded.cost() > self.buffer_room_bytes;
@@ -76,7 +76,8 @@ impl Core {
     ) {
         let restoring_bytes = self.restoring.as_ref().map_or(0, |restoration| restoration.bytes);
         let limit_bytes = self.limits.snapshot_bytes().saturating_sub(restoring_bytes);
-        if self.peers.handle_part(peer, number, index, part, limit_bytes, now) {
+        let is_complete = self.peers.handle_part(peer, number, index, part, limit_bytes, now);
+        if is_complete {
             self.begin_restoration(now);
         }
     }
@@ -165,14 +166,16 @@ impl Core {
             referenced_nodes.filter(|&node| self.replica.is_retired(node)).collect();
         self.forget_nodes(&Vec::from_iter(retired), now);
         self.apply_deferred_ops(now);
-        self.handle_operations_applied(None, now);
+        let sole_origin = None; // The snapshot may have advanced any journal.
+        self.handle_operations_applied(sole_origin, now);
         self.subscriptions.handle_restored(applied_before, &self.replica);
         super::ages::drop_expired(self, now);
         self.retire_dead_nodes(now);
         // Peers may be waiting for this node's snapshot and progress reports, which were not sent during the
         // restore.
-        self.peers.wake(Lane::Progress, None);
-        self.peers.wake(Lane::Journal, None);
+        let all_peers = None;
+        self.peers.wake(Lane::Progress, all_peers);
+        self.peers.wake(Lane::Journal, all_peers);
         for (id, op, encoded) in buffered_ops {
             self.handle_op(id, op, encoded, now);
         }

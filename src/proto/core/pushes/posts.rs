@@ -75,6 +75,7 @@ impl Core {
             self.apply_post_confirmation(attachment, series, mark);
         }
         let key = self.posts.open(poster);
+        // The answer waits for each push, and for the end of this function.
         let mut is_any_accepted = post.pushes.is_empty();
         for (push_key, message) in &post.pushes {
             self.posts.add_pending(key);
@@ -82,12 +83,14 @@ impl Core {
             facts.has_unique_key |= post.has_unique_keys;
             if self.push_for(attachment, Some(key), push_key, message, facts, now) != Push::Accepted
             {
-                self.posts.finish_pending(key, None, &mut self.peers);
+                let acknowledgement = None;
+                self.posts.finish_pending(key, acknowledgement, &mut self.peers);
                 break; // Later pushes must not overtake it.
             }
             is_any_accepted = true;
         }
-        // The client tests its connection with a push, which waits behind the others.
+        // The client tests its connection with a push, which waits behind the others. So while there is no room for
+        // pushes, send it another sign of life.
         if self
             .replica
             .inbox(post.session)
@@ -98,7 +101,8 @@ impl Core {
             self.attachments.wake(attachment);
         }
         if is_any_accepted {
-            self.posts.finish_pending(key, None, &mut self.peers)
+            let acknowledgement = None; // Only pushes have one.
+            self.posts.finish_pending(key, acknowledgement, &mut self.peers)
         } else {
             self.posts.refuse(key, &mut self.peers)
         }

@@ -2,6 +2,10 @@
 //!
 //! The pushes for handlers run one at a time in the whole cluster. A client's requests about its channels have a queue
 //! of their own, so that no handler delays them. [`PushScheduler::may_begin`] decides for both, and [`PushScheduler::advance`] ends each wait.
+//!
+//! A push is *open* until its handler has returned. Its *runner* is the node that has begun it. This node is *in doubt*
+//! if it may be behind its peers, so that another node may have had the session meanwhile. To *follow* operations is to
+//! make all nodes apply this node's next operations only after them.
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has channels"))]
 
 use std::time::Instant;
@@ -34,12 +38,14 @@ impl<'a> PushScheduler<'a> {
 
     /// See [`Core::begin_push`].
     pub(in crate::proto::core) fn begin(&mut self, now: Instant) -> Option<(PushKey, Message)> {
-        self.begin_next(false, now)
+        let is_request = false;
+        self.begin_next(is_request, now)
     }
 
     /// Returns the client's next request about its channels, and marks it as begun.
     pub(crate) fn begin_request(&mut self, now: Instant) -> Option<(PushKey, Message)> {
-        self.begin_next(true, now)
+        let is_request = true;
+        self.begin_next(is_request, now)
     }
 
     /// Gives up this node's run of a push, so that the session's owner can begin the push again.
@@ -113,7 +119,7 @@ impl<'a> PushScheduler<'a> {
         self.report_push(key);
     }
 
-    /// Notifies the hub of a push that is not handled yet. If the push is the client's answer to a question of the
+    /// Notifies the hub of a push that is not handled yet. If the push is the client's reply to a request of the
     /// server, it is passed on for the code that waits for it. If this node owns the session and is not still taking it
     /// over, it also queues an event, so that the push is run.
     fn report_push(&mut self, key: &PushKey) {
@@ -191,6 +197,7 @@ impl<'a> PushScheduler<'a> {
         }
         self.raise_fence_if_in_doubt(now);
         let Some(wait) = self.core.waits.get_mut(self.session) else { return true };
+        // Note that a handler is kept waiting, which is worth a warning if it lasts.
         wait.is_held |= !is_request;
         is_request && wait.fence.is_none()
     }
@@ -202,12 +209,18 @@ impl<'a> PushScheduler<'a> {
         self.advance(now);
     }
 
-    /// Marks the next request, or the next push for a handler, as begun and returns it, if this node may run it now.
+    /// Marks the session's next push as begun by this node, and returns its key and its message. Returns `None` if
+    /// there is none, or if this node may not run it now.
+    ///
+    /// `is_request` chooses the queue: true for the client's requests about channels, such as subscriptions, and false
+    /// for the pushes for handlers. Whatever this node does next is ordered after the push's acceptance, and after the
+    /// session's handled pushes.
     fn begin_next(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {
         if !self.may_begin(is_request, now) {
             return None;
         }
         let Self { core, session } = self;
+        // The run is identified by this node and the current end of its journal.
         let runner = Runner(MessageId::new(core.id, core.replica.applied().get(core.id)));
         let OpenPush { key, id, message, .. } =
             core.replica.begin_push(*session, runner, is_request)?.clone();
@@ -233,7 +246,7 @@ impl<'a> PushScheduler<'a> {
             core.attachments.note_parting(*session, Parting::Whole);
         }
         let mut dependencies = fence.awaited.clone();
-        dependencies.meet(core.replica.applied());
+        dependencies.meet(core.replica.applied()); // Keeps only what this node has applied.
         if let Some(last_owner) = fence.last_owner {
             dependencies.advance(last_owner, core.replica.applied().get(last_owner));
         }

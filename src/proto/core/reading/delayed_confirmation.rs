@@ -42,7 +42,8 @@ impl DelayedConfirmation {
     pub(crate) fn await_settled(core: &mut Core, id: MessageId) -> WatchKey {
         let key = core.watch_settled(id);
         if let Some(topic) = core.watches.count_as_receipt(key, core.replica.topics()) {
-            Self::announce_awaited_topic(core, &topic, true);
+            let is_awaited = true;
+            Self::announce_awaited_topic(core, &topic, is_awaited);
             Self::wake(core, &topic);
         }
         key
@@ -51,7 +52,8 @@ impl DelayedConfirmation {
     /// Reports to the peers for which topics no receipt waits any more.
     pub(in crate::proto::core) fn announce_unawaited_topics(core: &mut Core) {
         for topic in core.watches.take_unawaited() {
-            Self::announce_awaited_topic(core, &topic, false);
+            let is_awaited = false;
+            Self::announce_awaited_topic(core, &topic, is_awaited);
         }
     }
 
@@ -95,12 +97,14 @@ impl DelayedConfirmation {
         batch: &Batch,
     ) -> bool {
         let is_due = core.attachments.get(key).is_some_and(|attachment| {
-            attachment.is_patient()
+            let may_delay = attachment.is_patient();
+            may_delay
                 && (!batch.gaps.is_empty()
                     || batch.entries.iter().any(|entry| entry.topic().private_session().is_some())
                     || attachment.is_leaving_any()
                     || Self::needs_prompt_confirmation(core, attachment.topics()))
         });
+        // `hurry` records the request, and returns false if there is nothing to confirm.
         is_due && core.attachments.get_mut(key).is_some_and(|attachment| attachment.hurry())
     }
 

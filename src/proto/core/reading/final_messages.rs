@@ -2,6 +2,9 @@
 //!
 //! The session ends at once, and its topics need not keep anything for it. So its unread messages are read just
 //! before that, and the driver writes them before it closes the connection.
+//!
+//! The *driver* is the code that calls the core and carries out its outputs: in a node, the hub. A message's *cause*
+//! names the push or the key for which it was published.
 
 use std::sync::Arc;
 
@@ -42,6 +45,7 @@ impl Core {
                 self.attachments.follow(session, topic, self.replica.topics());
             }
             if let Some(attachment) = self.attachments.get_mut(key) {
+                // If the reader is lent to a `LiveTopic`, read from where it was before that.
                 attachment.forget_loan();
             }
             self.read_into(key, BUDGET, &mut batch);

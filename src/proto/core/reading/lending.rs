@@ -9,6 +9,9 @@
 //! 2. It supplies each topic in [`Outputs::lent`](crate::proto::core::Outputs::lent).
 //!
 //! So a lent reader never gets a message before older output of the core.
+//!
+//! The *driver* is the code that calls the core and carries out its outputs: in a node, the hub. A `Loan` identifies
+//! one lent reader.
 
 use std::time::Instant;
 
@@ -36,7 +39,8 @@ impl Core {
         live: &mut LiveTopic<W>,
         waiter: W,
     ) -> Option<Loan> {
-        if self.is_slow_consumer(key) || self.is_asking(self.session_of(key)?) {
+        let awaits_last_owner = |session| self.is_asking(session);
+        if self.is_slow_consumer(key) || awaits_last_owner(self.session_of(key)?) {
             return None;
         }
         let log = &self.replica.topics().try_get(live.topic)?.log;

@@ -10,6 +10,9 @@
 //!
 //! Only a membership that the client has [chosen](Choice::is_gated) is ever held. A connection reads nothing of such
 //! a topic until the gate has agreed for that very connection, so no transport can skip the gate.
+//!
+//! A membership's `until` is set once the session has left: it still gets the messages before that position. Its
+//! `choice` says who asked for the join, the application or the client.
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has a gate"))]
 
 use std::time::Instant;
@@ -87,7 +90,12 @@ impl<'a> Memberships<'a> {
                 && core.replica.membership(*session, topic).is_some_and(is_older);
             let choice = previous_choice.joined_again(choice);
             let is_changed = choice != previous_choice || is_outdated;
-            return if is_changed { self.commit_join(topic, choice, None, now) } else { Ok(()) };
+            let new_position = None;
+            return if is_changed {
+                self.commit_join(topic, choice, new_position, now)
+            } else {
+                Ok(())
+            };
         }
         let ending_membership = core.replica.membership(*session, topic);
         let unread = ending_membership.filter(|_| !choice.has(Choice::CHANNEL));
@@ -123,6 +131,7 @@ impl<'a> Memberships<'a> {
         let key = replica.topics().find(topic)?;
         let member =
             replica.membership(self.session, topic).filter(|member| member.until.is_none())?;
+        // If the topic was removed earlier, its messages up to this position were dropped.
         let mut gone = replica.topics().gone(topic).map(|gone| gone.passed()).unwrap_or_default();
         gone.meet(&member.acknowledged); // The log reports what was dropped unacknowledged.
         let mut to = replica.place_in(topic, from);
@@ -170,7 +179,7 @@ impl<'a> Memberships<'a> {
         reason: &str,
         now: Instant,
     ) -> Result<(), Refused> {
-        // A node that got the leave before the join would count those messages as received.
+        // Make all nodes apply the join first. One that got the leave before it would count those messages as received.
         let replica = &self.core.replica;
         let member = replica.membership(self.session, topic);
         if let Some(join) = member.and_then(|member| member.source(replica.applied())) {
@@ -198,7 +207,8 @@ impl<'a> Memberships<'a> {
             self.report_channel_end(topic, reason);
         }
         if is_open && choice.has(Choice::APPLICATION) {
-            self.commit_join(topic, Choice::APPLICATION, None, now)?;
+            let new_position = None;
+            self.commit_join(topic, Choice::APPLICATION, new_position, now)?;
         } else {
             // No message lies before the empty position, whatever another node knows of the client's.
             self.commit_leave(topic, Position::new(), now)?;
