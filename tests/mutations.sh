@@ -326,7 +326,9 @@ whole deploys::ready ready 'a node is ready before it has caught up' proto/repli
 whole deploys::ready age 'a message gets younger in a journal' proto/wire/encoded.rs \
   's/fn older_by.*\{\n/$&let age = Duration::ZERO;\n/'
 whole deploys::ready gap 'the client takes no message for a duplicate' client/inbox.rs \
-  's/self\.seen\.record\([^()]*cause\)/(true | $&)/'
+  's/self\.seen\.record\([^()]*received\.id, cause\)/(true | $&)/'
+whole deploys::ready gap 'the client does not report a gap' client/inbox.rs \
+  's/self\.handle_event\(Event::Gap \{ topic, from, to \}\);/let _ = (from, to);/'
 whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/drain.rs \
   's/self\.finish_pushes\(end\)\.await;//'
 whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushing/waits.rs \

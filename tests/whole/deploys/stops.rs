@@ -26,6 +26,9 @@ const CLIENTS: usize = 3;
 const PUSHES: usize = 12;
 const SECOND: Duration = Duration::from_secs(1);
 
+/// How long a handler takes. A shutdown would not wait for the slowest, so the drain must.
+const HANDLER_MILLIS: [u64; 5] = [0, 50, 600, 5_000, 9_000];
+
 /// The steps of a run. For each client, how often a handler has begun or ended.
 #[derive(Default)]
 struct Runs {
@@ -87,7 +90,7 @@ async fn drain_under_pushes(mut dice: Dice) -> Arc<Mutex<Runs>> {
     }
     for number in 0..CLIENTS {
         let mut client = site::connect(&cluster, number, CancellationToken::new).await;
-        let times = [(); PUSHES].map(|()| (dice.pick(&[0, 50, 600, 5_000]), dice.pick(&[0, 0, 2])));
+        let times = [(); PUSHES].map(|()| (dice.pick(&HANDLER_MILLIS), dice.pick(&[0, 0, 2])));
         spawn(async move {
             for (push, (millis, pause)) in times.into_iter().enumerate() {
                 client.push(Message::json(&(number, push, millis)).unwrap()).await.unwrap();

@@ -33,8 +33,11 @@ impl Kept {
         self.0.push(Arc::new(entry), now, &mut self.1);
     }
 
+    /// Returns whether the log has dropped a message.
     fn trim(&mut self, settled: Option<u64>, stable: u64, now: Instant) -> bool {
-        self.0.trim(settled.map(upto).as_ref(), &upto(stable), now, &mut self.1)
+        let before = self.0.entries.len();
+        self.0.trim(settled.map(upto).as_ref(), &upto(stable), now, &mut self.1);
+        self.0.entries.len() < before
     }
 
     fn handle_late_reader(&mut self, from: u64) {
