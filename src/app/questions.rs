@@ -58,8 +58,9 @@ impl Session {
     /// answered it. `Ok` becomes an empty answer, and a failure becomes a refusal. If the handler ends the session, the
     /// client gets the close reason instead.
     ///
-    /// If the client may retry the push, the session also records marker keys, which say that the push has failed and
-    /// whether the failure is temporary.
+    /// A client may retry a push after its answer has been dropped, and must still learn that it has failed. So a failure
+    /// is also recorded among the session's push keys, which last longer: one marker key says that the push has failed, and
+    /// a second one that the failure is temporary. `proto::replica::answers` reads them.
     pub(super) fn conclude(&self, result: &Result<(), Close>) {
         let Some(question) = current_question(self.id()) else { return };
         let (answer, message) = match result {

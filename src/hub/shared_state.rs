@@ -325,16 +325,18 @@ impl ClientLoader<'_> {
             last_load = waiting.last_load.lock() => last_load,
             permits = sleep(OVERTAKE_AFTER).then(|()| wait_for_permits()) => return load_alone(permits?).await,
         };
+        // A second round follows if the first has loaded only the version, and the client's version is outdated.
         loop {
             let reusable =
                 last_load.loaded.as_ref().filter(|_| last_load.covered_requests >= number);
             if let Some(answer) = reusable.and_then(|reusable| request.answer_from(reusable)) {
                 return Some(Ok(answer));
             }
+            // A recent load that could not answer shows that the version alone is not enough.
             let needs_data = reusable.is_some() || request.known.is_none();
             let is_private = last_load.loaded.as_ref().is_some_and(|loaded| loaded.is_private);
-            if needs_data && is_private || reusable.is_some_and(|reusable| reusable.rows.is_some())
-            {
+            let has_other_rows = reusable.is_some_and(|reusable| reusable.rows.is_some());
+            if needs_data && is_private || has_other_rows {
                 drop(last_load);
                 return load_alone(wait_for_permits().await?).await;
             }

@@ -219,6 +219,9 @@ impl BoundSession {
 
     /// Charges a client's message to its rate limits, and passes it to the handler of its path or of the channel that
     /// it names. A raw route's handler runs again, after a pause, while it asks for a retry.
+    ///
+    /// This is for what no node stores: a plain message, a POST that waits for its answer, or a Socket.IO event. A stored
+    /// message goes to `push`.
     async fn message(&self, call: Call, now: Instant) -> Result<(), Close> {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
@@ -230,7 +233,8 @@ impl BoundSession {
             return self.route.handler().call(&self.session, call).await;
         };
         if call.is_channel_envelope() {
-            // A fleeting message is never retried. The future is boxed, so that other messages reserve no memory.
+            // Without a key, the message is never retried or left to another node, which is what `None` would mean.
+            // The future is boxed, so that other messages reserve no memory.
             let push_key = None;
             return Box::pin(self.handle_envelope(message, push_key)).await.unwrap_or(Ok(()));
         }

@@ -232,14 +232,17 @@ impl Replica {
         }
         let new = || Arc::new(KnownSession::new(session.clone()));
         let known = Arc::make_mut(self.sessions.get_or_insert_with(id, new));
+        // These claims are the user's data from the sign-in, not ownership. Whichever record wins must keep them.
         if let (Some(here), Some(incoming)) =
             (&mut known.session.holder.principal, &mut session.holder.principal)
         {
             incoming.inherit_claims(here);
             here.inherit_claims(incoming);
         }
+        // `Handler::ready` runs once for a session, so the flag stays set even if the winning record lacks it.
         let ready = known.session.ready || session.ready;
         let before = known.session.claim;
+        // The same owner reports that the client's connection has ended.
         if session.claim == before && session.presence != Presence::Attached {
             known.session.presence = session.presence;
             self.changes.push_back(Change::Detached(id));
