@@ -1,28 +1,40 @@
-//! Embedded, peer-to-peer real-time clusters: link exosphere into an application, start it twice, and the two
-//! instances are one server.
+//! An embedded, peer-to-peer real-time cluster. Start your application twice: the instances find each other and act
+//! as one server. When an instance dies, its clients resume on another and get what they missed. You need no broker
+//! and no sticky sessions.
 //!
-//! Clients connect to any instance over WebSocket, event streams, long polling or gRPC. They publish and read
-//! topics, and get what they missed when an instance dies. There is no broker.
+//! You write an [`App`](live::App): a sign-in, and a [`Channel`](live::Channel) for each kind of topic, with its guard
+//! and its handlers. A [`Node`] runs it, beside your axum routes:
 //!
 //! ```no_run
 //! # #[cfg(feature = "live")]
 //! # mod hello {
+//! use axum::{Router, response::Html, routing::get};
 //! use exosphere::{Node, live::*};
+//! use serde::{Deserialize, Serialize};
 //!
-//! #[derive(serde::Deserialize)]
+//! #[derive(Deserialize)]
 //! struct Login {
 //!     user: String,
 //! }
 //!
-//! const SAID: Event<String> = Event::new("said");
+//! #[derive(Serialize)]
+//! struct Said {
+//!     by: Principal,
+//!     text: String,
+//! }
+//!
+//! const SAID: Event<Said> = Event::new("said");
 //!
 //! /// Trusts `?user=ana`. Check your cookie or token here.
 //! async fn sign_in(Query(login): Query<Login>) -> Result<Principal> {
 //!     Ok(Principal::new(&login.user)?)
 //! }
 //!
-//! async fn say(room: Topic, Data(text): Data<String>) -> Result {
-//!     Ok(room.emit(SAID, text).await?) // to the room, on every node
+//! async fn say(room: Topic, by: Principal, Data(text): Data<String>) -> Result {
+//!     if text.trim().is_empty() {
+//!         return refuse("empty", "Say something.");
+//!     }
+//!     Ok(room.emit(SAID, Said { by, text }).await?) // to the room, on every node
 //! }
 //!
 //! #[tokio::main]
@@ -30,21 +42,29 @@
 //!     let room = Channel::new(signed_in).on("say", say);
 //!     let app = App::new().sign_in(sign_in).channel("/chat/{room}", room);
 //!     let node = Node::builder("chat").mount(app).from_env().start().await?;
-//!     node.drain_on_signal();
-//!     Ok(node.serve("127.0.0.1:8080").await?)
+//!
+//!     let page = get(Html("<!-- your page -->"));
+//!     let routes = Router::new().route("/", page).fallback_service(node.service());
+//!     Ok(node.listen("127.0.0.1:8080")?.app(routes).await?)
 //! }
 //! # }
 //! ```
 //!
-//! A page opens one connection, signs in, and subscribes to the channels that their guards allow:
+//! A page opens one connection, signs in, and subscribes to channels. It calls their handlers, and hears their events:
 //!
 //! ```js
 //! import { connect } from "/exosphere.mjs"; // every node serves it
 //!
 //! const lobby = connect("/live?user=ana").subscribe("/chat/lobby");
-//! lobby.on("said", (text) => console.log(text));
+//! lobby.on("said", ({ by, text }) => console.log(`${by}: ${text}`));
 //! await lobby.call("say", "hello");
 //! ```
+//!
+//! A channel gets a history, presence, a shared state or a rate limit with one more line each. Clients of Socket.IO,
+//! gRPC and plain HTTP reach the same handlers.
+//!
+//! Nodes on one machine need no settings. On several machines, they need UDP between them, a shared secret, and the
+//! address of a peer: see [`Builder::from_env`].
 //!
 //! # Where to begin
 //!
@@ -75,7 +95,10 @@
 //! - `sim`: a simulated cluster for tests.
 //! - `cli`: the program `exosphere`, Tower Control in a terminal.
 //!
-//! The folder `docs` of the source has a tutorial and the manual.
+//! # The book
+//!
+//! The folder `docs` of the source is a book, with a tutorial, guides, and pages for operators. Read it as plain files,
+//! beginning with `docs/README.md`, or run `mdbook serve docs --open`.
 #![forbid(unsafe_code)]
 // Shows on docs.rs which feature an item needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
@@ -96,9 +119,11 @@ mod docs {
     #[doc = include_str!("../docs/access.md")]
     #[doc = include_str!("../docs/backplane.md")]
     #[doc = include_str!("../docs/channels.md")]
+    #[doc = include_str!("../docs/clustering.md")]
     #[doc = include_str!("../docs/control.md")]
     #[doc = include_str!("../docs/deployment.md")]
     #[doc = include_str!("../docs/embedding.md")]
+    #[doc = include_str!("../docs/events.md")]
     #[doc = include_str!("../docs/getting-started.md")]
     #[doc = include_str!("../docs/guarantees.md")]
     #[doc = include_str!("../docs/licensing.md")]
@@ -115,7 +140,8 @@ mod docs {
     #[doc = include_str!("../docs/topics.md")]
     #[doc = include_str!("../docs/users.md")]
     #[cfg_attr(feature = "client", doc = include_str!("../docs/rust-client.md"))]
-    #[cfg_attr(all(feature = "sim", feature = "socketio"), doc = include_str!("../docs/testing.md"))]
+    #[cfg_attr(all(feature = "client", feature = "sim"), doc = include_str!("../docs/raw-clients.md"))]
+    #[cfg_attr(all(feature = "client", feature = "sim"), doc = include_str!("../docs/testing.md"))]
     struct Manual;
 }
 #[cfg(any(feature = "client", feature = "node"))]

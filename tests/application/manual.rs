@@ -127,6 +127,15 @@ fn every_cargo_command_names_an_existing_target() {
 }
 
 #[test]
+fn the_table_of_contents_lists_every_page_of_the_book() {
+    let book = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let contents = fs::read_to_string(book.join("SUMMARY.md")).unwrap();
+    let listed: BTreeSet<_> = links(&contents).into_iter().map(|link| book.join(link)).collect();
+    let is_chapter = |page: &PathBuf| page.starts_with(&book) && !page.ends_with("SUMMARY.md");
+    assert_eq!(listed, pages().into_iter().filter(is_chapter).collect());
+}
+
+#[test]
 fn the_program_and_the_page_of_the_readme_are_the_example_rooms() {
     let readme = include_str!("../../README.md");
     let (_comment, program) =

@@ -7,4 +7,5 @@
 #[doc = include_str!("../../docs/outbox.md")]
 #[doc = include_str!("../../docs/shared-state.md")]
 #[doc = include_str!("../../docs/socket-io.md")]
+#[doc = include_str!("../../docs/socket-io-namespaces.md")]
 struct Manual;

@@ -4,7 +4,7 @@
 //! is skipped, or fails if `CI` is set.
 //!
 //! Group 9 is left out because its messages are larger than a node accepts. Groups 12 and 13 are left out
-//! because they test compression, which a node does not offer (see README.md).
+//! because they test compression, which a node does not offer (see docs/limits.md).
 
 use std::{collections::BTreeMap, io, net::SocketAddr, path::Path, time::Duration};
 
