@@ -8,7 +8,8 @@
 #   bash tests/all.sh --install     only installs
 #   bash tests/all.sh --build       only builds the tests
 #
-# With SKIP_EVERYDAY set, it leaves out the tests that `cargo test --workspace --all-features` runs.
+# With SKIP_EVERYDAY set, it leaves out the tests that `cargo test --workspace --all-features` runs, and the further
+# seeds of their simulation.
 #
 # The stock clients need Node and npm, the pages need Chromium and Firefox, the cases of Autobahn need Python. On a
 # machine without them their tests are skipped, loudly; with CI set, that is a failure.
@@ -248,8 +249,10 @@ run_everything() {
     set -m # The job gets its own process group, so that it can be ended as a whole.
     (
         renice 19 "$BASHPID" >/dev/null
-        simulate || failed=$?
-        [[ $ignored == only ]] || cargo test "${everything[@]}" --doc || failed=$?
+        if [[ $ignored == all ]]; then
+            simulate || failed=$?
+            cargo test "${everything[@]}" --doc || failed=$?
+        fi
         exit "${failed:-0}"
     ) </dev/null >"$log" 2>&1 &
     background=$!
@@ -281,7 +284,7 @@ case ${1:-} in
     install
     profile=full
     build
-    run --profile long "${@:2}" || status=$?
+    run --profile long --ignore-default-filter --filterset 'not default()' "${@:2}" || status=$?
     ;;
 --frozen)
     install

@@ -15,7 +15,7 @@ readme() {
     sed -n '/^```'"$1"'/,/^```$/{/^```/!p}' "$home/exosphere/README.md"
 }
 
-# The build below takes the place of cargo's own verification.
+cargo publish --package exosphere --dry-run --allow-dirty --target-dir "$target"
 cargo package --package exosphere --no-verify --allow-dirty --target-dir "$home"
 mkdir -p "$home/exosphere" "$home/app/src"
 tar -x --touch --strip-components 1 -f "$home"/package/exosphere-*.crate -C "$home/exosphere"
