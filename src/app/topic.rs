@@ -117,7 +117,7 @@ impl Topic {
     /// example because its node died, can publish again. `key` is any text of 1 to 128 bytes, such as the id
     /// of a row in a database.
     ///
-    /// The cluster remembers a key for 10 minutes, and the last 65,536 keys of all topics together. A node recognizes
+    /// The cluster remembers a key for 10 minutes, and the last 655,360 keys of all topics together. A node recognizes
     /// the keys that have reached it: await [`Receipt::stored`] to know that another node has this one. If two nodes
     /// publish with one key at the same moment, each client gets one of the two messages. A client that moves between
     /// these nodes can get both. So can a client that later polls both nodes without a session.

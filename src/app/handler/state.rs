@@ -5,7 +5,7 @@ use std::fmt;
 use super::{Handler, HandlerError};
 use crate::{app::session::Session, message::Message, proto::Close};
 
-/// Makes a handler from a function that gets a clone of `state` with each message, as with axum's `State`.
+/// Makes a handler from a function that gets a clone of `state` with each message.
 ///
 /// As with [`fallible`](crate::fallible), `?` works for any error, also for that of `anyhow`.
 ///
