@@ -500,5 +500,5 @@ function newWorld(script) {
     };
     return { ...page, render };
   };
-  return { clock, cluster, line, browser, open, mount, handled: () => cluster.handled.map(({ user, text }) => `${user}: ${text}`) };
+  return { clock, cluster, line, browser, load, open, mount, handled: () => cluster.handled.map(({ user, text }) => `${user}: ${text}`) };
 }

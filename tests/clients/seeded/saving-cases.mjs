@@ -72,6 +72,18 @@ export const SAVING = {
     assert.doesNotMatch(browser.storage.text, /for live/);
   },
 
+  async "a removal that a closed page has missed does not refuse the next page"({ open, load, clock, cluster }) {
+    const first = await open(SAVED);
+    first.client.subscribe("/project/a");
+    await clock.pass(1000);
+    first.unload();
+    await clock.pass(1000);
+    cluster.removePerson("ana", "/project/a");
+    const project = load(first.tab, false).loaded.connect("/live", SAVED).subscribe("/project/a");
+    await clock.pass(5000);
+    assert.equal(project.state, "subscribed");
+  },
+
   async "a push is saved before the storage has opened"({ open, handled }) {
     const page = await open(SAVED);
     page.client.close();

@@ -251,12 +251,13 @@ export class Channel {
   }
 
   /**
-   * Ends all listeners that have begun. The others ask again, because the node may admit them by now.
+   * Ends the listeners that the node has admitted. The others ask again, because the removal may be older than they
+   * are. That includes a listener that continues where an earlier page load has stopped.
    * @param {Error} why
    */
   revoke(why) {
-    const fresh = this.listeners.filter(({ phase }) => phase === "new");
-    this.end(why, this.listeners.filter((listener) => !fresh.includes(listener)));
+    const isAdmitted = (/** @type {Listener} */ { phase, state }) => phase === "open" || (phase === "behind" && state === "subscribed");
+    this.end(why, this.listeners.filter(isAdmitted));
   }
 
   /**
