@@ -24,7 +24,8 @@ const MAX_RETRIES: u32 = 6;
 /// order. Writes to your database are repeated: give them [`Session::push_id`](crate::Session::push_id) as a unique
 /// key.
 ///
-/// Only [`Handler::message`](crate::Handler::message) is run again. Elsewhere this is an ordinary error.
+/// A channel's guard can return it too. A call then waits for the guard in the same way. On a raw route, only
+/// [`Handler::message`](crate::Handler::message) is run again. Elsewhere this is an ordinary error.
 ///
 /// # Examples
 ///

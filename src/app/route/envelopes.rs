@@ -107,7 +107,7 @@ impl BoundSession {
                 if !denial.is_undecided() || is_ending() {
                     self.report_denial(topic, key, &denial);
                 }
-                return Some(Err(denial.to_refusal().into()));
+                return Some(Err(denial.to_failed_call()));
             }
         };
         match Self::admitted(self.session.directory(), self.id(), &permit) {

@@ -96,7 +96,12 @@ impl Denial {
             CloseCode::Policy | CloseCode::Forbidden | CloseCode::TryAgainLater => {
                 close.to_refusal().into()
             }
-            _ => Self::failed(close.failure.as_deref().unwrap_or(&close.reason).to_owned()),
+            _ => {
+                let fault = close.failure.as_deref().unwrap_or(&close.reason).to_owned();
+                let mut denial = Self::failed(fault);
+                denial.0.close.is_retry = close.is_retry;
+                denial
+            }
         }
     }
 
@@ -206,6 +211,11 @@ impl Denial {
     pub(crate) fn to_refusal(&self) -> Refusal {
         let refusal = self.0.close.to_refusal();
         Refusal::of_parts(refusal.reason().to_owned(), !self.is_final(), refusal.details().clone())
+    }
+
+    /// Returns the error of a call that this denies. If the guard has returned `Retry`, the call runs again.
+    pub(crate) fn to_failed_call(&self) -> Close {
+        Close { is_retry: self.0.close.is_retry, ..self.to_refusal().into() }
     }
 
     /// Returns whether a guard has failed, or has refused for now.

@@ -61,6 +61,31 @@ fn a_retry_outlasts_a_restart_of_the_database_that_its_guard_needs_too() {
 }
 
 #[test]
+fn a_guard_that_returns_retry_keeps_a_call_waiting_for_a_limited_time() {
+    async fn guard(State(is_down): State<Flag>) -> Result<Allow> {
+        if is_down.load(SeqCst) { Err(Retry::because("away").into()) } else { Ok(Allow::write()) }
+    }
+    let is_down = Flag::default();
+    let app =
+        App::with_state(Arc::clone(&is_down)).channel("/room", Channel::new(guard).on("say", say));
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let room = ana.subscribe("/room").await.unwrap();
+        for (outage, code) in [(2, None), (20, Some("unavailable"))] {
+            sleep(20 * SECOND).await; // The node forgets the guard's last answer.
+            is_down.store(true, SeqCst);
+            let (said, ()) = tokio::join!(room.call::<usize>("say", "hello"), async {
+                sleep(outage * SECOND).await;
+                is_down.store(false, SeqCst);
+            });
+
+            assert_eq!(said.as_ref().err().and_then(|error| error.code()), code, "{outage} s");
+        }
+    });
+}
+
+#[test]
 fn a_sign_out_during_a_sign_in_keeps_the_client_out() {
     async fn slow_sign_in(State(is_revoked): State<Flag>) -> Result<Principal> {
         let was_revoked = is_revoked.load(SeqCst);
