@@ -2,7 +2,8 @@
 
 use std::{fs, net::SocketAddr, time::Duration};
 
-use exosphere::{Close, Message, Node, Pace, Session};
+use exosphere::{Close, Message, Node, Pace, Session, http::Request};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -28,13 +29,13 @@ async fn nginx(place: &Place, nodes: [SocketAddr; 2]) -> (SocketAddr, Child) {
     let (block, _) = page.split_once("```nginx\n").unwrap().1.split_once("```").unwrap();
     let block = block.replace("10.0.0.1:50051", &nodes[0].to_string());
     let block = block.replace("10.0.0.2:50051", &nodes[1].to_string());
-    let (upstream, locations) = block.split_at(block.find("location").unwrap());
     let addr = reserved_addr();
+    let block = block.replace("listen 50051", &format!("listen {addr}"));
     let kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
     let folders = kinds.map(|kind| format!("{kind}_temp_path {kind};")).concat();
     let settings = format!(
         "daemon off; master_process off; pid pid; events {{}}
-         http {{ access_log off; {folders} {upstream} server {{ listen {addr} http2; {locations} }} }}"
+         http {{ access_log off; {folders} {block} }}"
     );
     fs::write(place.dir().join("nginx.conf"), settings).unwrap();
     let mut command = Command::new("nginx");
@@ -95,4 +96,19 @@ async fn a_stream_that_only_sends_stays_open() {
     }
     assert_eq!(call.next().await.kind, HEARTBEAT);
     call.sync().await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_client_gets_a_status_of_grpc_while_no_node_answers() {
+    if !has_program("nginx") {
+        return;
+    }
+    let place = Place::new("grpc-outage");
+    let (proxy, _nginx) = nginx(&place, [reserved_addr(), reserved_addr()]).await;
+    let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();
+    let url = format!("http://{proxy}/org.atmosphere.grpc.AtmosphereService/Subscribe");
+    let request = Request::post(url).header("content-type", "application/grpc");
+    let answer = client.request(request.body(String::new()).unwrap()).await.unwrap();
+    assert_eq!(answer.headers()["grpc-status"], "14");
 }
