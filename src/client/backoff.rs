@@ -4,6 +4,8 @@
 
 use std::time::{Duration, Instant};
 
+use tokio_tungstenite::tungstenite::http::HeaderMap;
+
 use crate::proto::{Backoff, dice::Dice};
 
 /// The waits of a client, which double with each round of its URLs that fails.
@@ -71,6 +73,12 @@ pub(super) struct Renewal {
     last_renewed_expiry: Option<Instant>,
     /// True from the moment at which the client gives up its connection, until it has another one.
     is_under_way: bool,
+    /// True if a header takes time to fetch. The client then keeps its connection until it has the new value.
+    pub(super) fetches_first: bool,
+    /// True while a renewal is due, and waits for such a value.
+    pub(super) needs_fetch: bool,
+    /// The headers that were fetched for the next attempt to connect.
+    pub(super) fetched: HeaderMap,
 }
 
 impl Renewal {
@@ -86,6 +94,8 @@ impl Renewal {
         // Renew with 10 to 20 % of the lifetime left. The jitter spreads out the clients' reconnects.
         let due = self.expires_at.filter(is_new).zip(left);
         self.renew_at = due.map(|(end, left)| end - dice.shorten(left) / 5);
+        let is_same_credential = self.expires_at.is_some() && due.is_none();
+        self.needs_fetch &= is_same_credential;
     }
 
     /// Returns when the client reconnects to present a new credential, if that is scheduled.
@@ -100,6 +110,11 @@ impl Renewal {
             self.last_renewed_expiry = self.expires_at;
         }
         is_due
+    }
+
+    /// Forgets all about the previous user's credential.
+    pub(super) fn forget(&mut self) {
+        *self = Self { fetches_first: self.fetches_first, ..Self::default() };
     }
 
     /// Marks the start of a renewal: the client drops its connection to open a new one.

@@ -305,6 +305,11 @@ impl Connector {
         self.tls.get_or_init(|| client_config(self.ca_file.as_deref())).clone()
     }
 
+    /// Returns whether the value of a header takes time to fetch.
+    pub(super) fn has_async_header(&self) -> bool {
+        self.headers.iter().any(|(_, header)| matches!(header.value, Value::Awaited(_)))
+    }
+
     /// Asks the application for its headers. Reuses the value of an asynchronous header if `earlier` has one.
     pub(super) async fn credentials(&self, earlier: &HeaderMap) -> io::Result<HeaderMap> {
         let mut headers = HeaderMap::new();

@@ -386,6 +386,8 @@ impl ClientBuilder {
     ///
     /// The client awaits `value` before each connection, and when a request gets 401. If it fails, panics or takes more
     /// than 30 s, that attempt fails.
+    ///
+    /// To renew a credential that expires, the client keeps its connection until `value` has succeeded.
     pub fn header_with_async<F, Fut, E>(self, name: impl Into<String>, value: F) -> Self
     where
         F: Fn() -> Fut + Send + Sync + 'static,
@@ -459,6 +461,7 @@ impl ClientBuilder {
         };
         let mut machine = ClientMachine::new(&config, clock::now());
         machine.nodes.discovers_nodes = self.discovers_nodes;
+        machine.renewal.fetches_first = connector.has_async_header();
         machine.answers_questions = self.answering.is_some();
         machine.reports_handler_failures = self.reports_handler_failures;
         let shared = Arc::new(Shared::new(machine));

@@ -31,6 +31,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tokio_tungstenite::tungstenite::http::HeaderMap;
+
 use self::liveness::{ExtraTimeout, Liveness};
 use super::{
     backoff::Renewal,
@@ -90,7 +92,7 @@ pub(super) struct ClientMachine {
     pub(super) denial: Option<Refusal>,
     /// True once the refusal of the credentials has been reported to the application.
     are_credentials_refused: bool,
-    renewal: Renewal,
+    pub(super) renewal: Renewal,
     /// True if the application wants a new credential, and the client was already connecting with an older one.
     pub(super) has_outdated_credentials: bool,
     /// When the client last gave up an attempt or a young connection. Its claim may still overtake the next one.
@@ -319,8 +321,20 @@ impl ClientMachine {
             self.outbox.handle_timeout(&mut self.dice, self.wait_clock.read(now));
             self.sync_channels(now);
             if self.renewal.take_due(now) {
-                self.reconnect(now);
+                if self.renewal.fetches_first {
+                    self.renewal.needs_fetch = true;
+                } else {
+                    self.reconnect(now);
+                }
             }
+        }
+    }
+
+    /// Reconnects with the headers that were fetched for a renewal, unless that renewal is no longer due.
+    pub(super) fn handle_fetched(&mut self, credentials: HeaderMap, now: Instant) {
+        if self.renewal.needs_fetch && self.is_live() {
+            self.reconnect(now);
+            self.renewal.fetched = credentials;
         }
     }
 
@@ -354,13 +368,15 @@ impl ClientMachine {
         self.inbox.clear();
         self.is_session_discarded = true;
         self.are_credentials_refused = false;
-        self.renewal = Renewal::default();
+        self.renewal.forget();
         self.phase = Phase::Waiting { until: now };
         self.renew(now);
     }
 
     /// Redials at once with a new credential. A client that is still connecting does so after the node's hello.
     fn reconnect(&mut self, now: Instant) {
+        self.renewal.needs_fetch = false;
+        self.renewal.fetched.clear(); // They may be another user's.
         self.record_abandoned_attempt(now);
         match self.phase {
             Phase::Live { .. } => {

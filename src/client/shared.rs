@@ -49,6 +49,8 @@ pub(super) struct Shared {
     pub(super) timer: Notify,
     /// Notified when an attempt has begun or ended, so that probes may be due.
     pub(super) probes_changed: Notify,
+    /// Notified when a renewal waits for a new credential.
+    pub(super) fetch_due: Notify,
     /// Notified when the application has made room in the inbox.
     pub(super) inbox_has_room: Notify,
     /// Notified when the application on the node has asked something.
@@ -116,6 +118,7 @@ impl Shared {
             transmit: Notify::new(),
             timer: Notify::new(),
             probes_changed: Notify::new(),
+            fetch_due: Notify::new(),
             inbox_has_room: Notify::new(),
             question_arrived: Notify::new(),
             changed: Notify::new(),

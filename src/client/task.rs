@@ -3,7 +3,7 @@
 //! A *question* is a message with which the application on a node asks the client for an answer. A *probe* is a cheap
 //! request that asks whether a node is ready. *Writes* are the pushes and calls of the client's application.
 
-use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc};
+use std::{convert::Infallible, mem, panic::AssertUnwindSafe, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{
@@ -19,7 +19,7 @@ use tokio_tungstenite::tungstenite::{
     http::HeaderMap,
     protocol::{CloseFrame, frame::coding::CloseCode},
 };
-use tracing::{Instrument, debug, debug_span};
+use tracing::{Instrument, debug, debug_span, warn};
 
 use super::{
     connector::{Address, Connector, PROBE, Socket, TRACKING_ID},
@@ -30,7 +30,11 @@ use super::{
     requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
 };
-use crate::{base::clock, id::SessionId, proto::wire::postman};
+use crate::{
+    base::clock,
+    id::SessionId,
+    proto::{Backoff, wire::postman},
+};
 
 /// How long the client may take to notify a node that the session ends.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);
@@ -46,6 +50,9 @@ const PING: Bytes = Bytes::from_static(b"client");
 /// balancer, a node may not know the session yet.
 const CHECK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 const CHECKS: usize = 4;
+
+/// The pauses before the client fetches a new credential again, after that has failed.
+const FETCH_BACKOFF: Backoff = Backoff::from_millis(250, 5_000);
 
 /// How many questions the application answers at the same time. Others wait.
 const MAX_ANSWERED: usize = 16;
@@ -222,6 +229,30 @@ impl ClientTask {
             biased;
             lost = using => lost,
             never = self.check_unverified_writes(&endpoint) => match never {},
+            never = self.fetch_for_renewals() => match never {},
+        }
+    }
+
+    /// Fetches a new credential when a renewal is due, until that succeeds. The connection works meanwhile.
+    async fn fetch_for_renewals(&self) -> Infallible {
+        let mut failures: u32 = 0;
+        loop {
+            while !self.shared.read(|machine| machine.renewal.needs_fetch && machine.is_live()) {
+                self.shared.fetch_due.notified().await;
+            }
+            let fetched = self.connector.credentials(&HeaderMap::new()).await;
+            match fetched {
+                Ok(fetched) => {
+                    self.shared.handle(|machine, now| machine.handle_fetched(fetched, now));
+                }
+                Err(error) => {
+                    if failures == 0 {
+                        warn!(%error, "cannot renew the credential, retrying");
+                    }
+                    sleep(FETCH_BACKOFF.pause(failures)).await;
+                    failures = failures.saturating_add(1);
+                }
+            }
         }
     }
 
@@ -280,7 +311,9 @@ impl ClientTask {
         // Fetching credentials and resolving the host have their own timeouts, so suspend the connect timeout.
         self.shared
             .update_without_waking(|machine, _| machine.count_silence_from(clock::far_off()));
-        let credentials = self.connector.credentials(&HeaderMap::new()).await?;
+        let fetched =
+            self.shared.update_without_waking(|machine, _| mem::take(&mut machine.renewal.fetched));
+        let credentials = self.connector.credentials(&fetched).await?;
         self.shared.update_without_waking(|machine, now| {
             if machine.is_connected() && !machine.has_outdated_credentials {
                 machine.current_user.handle_credentials(&credentials);
@@ -426,6 +459,9 @@ impl ClientTask {
         while self.shared.read(|machine| machine.is_connected()) {
             self.wait().await;
             self.shared.update_without_waking(|machine, now| machine.handle_timeout(now));
+            if self.shared.read(|machine| machine.renewal.needs_fetch) {
+                self.shared.fetch_due.notify_one();
+            }
             self.shared.transmit.notify_one();
         }
     }

@@ -7,7 +7,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use axum::extract::ConnectInfo;
@@ -363,5 +363,38 @@ fn a_test_does_not_wait_forever() {
     cluster.run(async {
         let ana = connect(&cluster, 0, "ana").await;
         let _ = ana.subscribe("/room/1").await.unwrap().on(SAID).next().await;
+    });
+}
+
+#[test]
+fn a_client_keeps_its_connection_until_it_has_fetched_a_new_credential() {
+    #[expect(clippy::disallowed_methods, reason = "a credential expires at a calendar time")]
+    async fn for_100_seconds() -> Result<Principal> {
+        Ok(Principal::new("ana")?.until(SystemTime::now() + 100 * SECOND))
+    }
+    let room = Channel::new(signed_in).on("say", say);
+    let app = App::new().sign_in(for_100_seconds).channel("/room", room);
+    let cluster = Cluster::builder(11).mount(app).start().unwrap();
+    cluster.run(async {
+        let fetches = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&fetches);
+        let fetch = move || {
+            let number = counted.fetch_add(1, Relaxed);
+            async move {
+                if matches!(number, 1 | 2) {
+                    return Err("the token service is away");
+                }
+                sleep(3 * SECOND).await;
+                Ok(format!("token {number}"))
+            }
+        };
+        let ana = cluster.connect(0, "/live").header_with_async("Authorization", fetch);
+        let ana = ana.await.unwrap();
+        let room = ana.subscribe("/room").await.unwrap();
+        for _ in 0..120 {
+            assert_eq!(room.call_within("say", "hi", SECOND).await, Ok(2));
+            sleep(SECOND).await;
+        }
+        assert_eq!(fetches.load(Relaxed), 4, "the new connection uses what was fetched");
     });
 }
