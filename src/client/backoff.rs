@@ -27,8 +27,8 @@ impl ReconnectBackoff {
     /// The longest wait after a 429 that names no time, before jitter.
     pub(super) const LONGEST_LIMITED: Duration = Duration::from_secs(5);
 
-    /// The longest wait after credentials were refused. Short enough to retry before the session expires.
-    pub(super) const LONGEST_REFUSED: Duration = Duration::from_secs(30);
+    /// The longest wait after credentials were refused. A good credential may have to wait this long.
+    pub(super) const LONGEST_REFUSED: Duration = Duration::from_secs(9);
 
     pub(super) const fn new(urls: usize) -> Self {
         Self { urls, failed_attempts: 0 }

@@ -533,7 +533,7 @@ pub enum Event {
         reason: String,
     },
     /// The nodes refuse this client's credentials, with 401 or 403, so it cannot reconnect. It retries with a
-    /// backoff of up to 30 s, and reports no further refusal until it is connected. Close the client if its
+    /// backoff of up to 9 s, and reports no further refusal until it is connected. Close the client if its
     /// credentials will not be accepted again.
     Refused {
         /// The HTTP status.

@@ -486,3 +486,15 @@ fn a_renewal_requested_while_connecting_happens_after_the_hello() {
     world.connect(1, 1, true);
     assert!(world.machine.is_connected());
 }
+
+#[test]
+fn a_refused_client_presents_its_credential_again_within_ten_seconds() {
+    let mut world = World::connected(1);
+    world.lose();
+    for _ in 0..30 {
+        let refused_at = world.now;
+        world.dial();
+        assert!(world.now - refused_at < Duration::from_secs(10));
+        world.reject(401);
+    }
+}
