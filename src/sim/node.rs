@@ -27,7 +27,7 @@ use crate::{
         session::Session,
     },
     base::Tasks,
-    hub::{Call, Denial, Gate, Hub, Requester},
+    hub::{Call, Denial, Gate, Hub, Requester, UserKeys},
     id::{NodeId, TopicName},
     proto::{Announcement, Close, CoreLimits, Member, Roster},
     server::{self, ConnectPolicy, Responder, Server, service::NodeService},
@@ -180,6 +180,8 @@ impl SimulatedNode {
         let process = Process::default();
         let app = settings.application(&process).expect("the builder has checked the routes");
         let hub = Arc::new(Hub::new(id, settings.limits, tasks.clone()).with_gate(app.gate));
+        // By these keys, a client notices that its user has changed.
+        hub.gate().user_keys.get_or_init(|| UserKeys::new(b"simulated cluster"));
         hub.with(|core, now| {
             app.retention.apply(core, now);
             core.set_calendar(today, now);

@@ -398,3 +398,25 @@ fn a_client_keeps_its_connection_until_it_has_fetched_a_new_credential() {
         assert_eq!(fetches.load(Relaxed), 4, "the new connection uses what was fetched");
     });
 }
+
+#[test]
+fn a_simulated_client_notices_that_its_user_has_changed() {
+    let cluster = start(12);
+    cluster.run(async {
+        let user = Arc::new(Mutex::new("ana"));
+        let current = Arc::clone(&user);
+        let cookie = move || format!("user={}", current.lock().unwrap());
+        let client = cluster.connect(0, "/live").header_with("Cookie", cookie).await.unwrap();
+        let mut mail = client.subscribe("@me").await.unwrap().on(SAID);
+        let list = client.shared_state::<Vec<String>>("/list/1").await.unwrap();
+        let key = client.user();
+        assert!(key.is_some());
+
+        *user.lock().unwrap() = "bob";
+        client.renew();
+        client.connected().await.unwrap();
+        assert_ne!(client.user(), key);
+        assert_eq!(mail.next().await, Err(ListenError::Gap));
+        assert!(list.current().is_err());
+    });
+}
