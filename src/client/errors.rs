@@ -47,7 +47,7 @@ pub enum ConnectError {
         reason: String,
     },
     /// No node answered, or none that understands this client. Trying again may help, unless the client has ended.
-    #[error("no node can be reached; the last one tried: {reason}")]
+    #[error("{}{reason}", unreachable_prefix(reason))]
     Unreachable {
         /// The human-readable error of the last attempt.
         reason: String,
@@ -58,6 +58,18 @@ impl ConnectError {
     /// Returns the code of a [refusal](Self::Denied), such as `unauthorized`.
     pub fn code(&self) -> Option<&str> {
         if let Self::Denied(refusal) = self { refusal.code() } else { None }
+    }
+}
+
+/// How the reason of [`ConnectError::Unreachable`] begins if a node has ended the session.
+pub(super) const SESSION_ENDED: &str = "the node has ended the session";
+
+/// Returns the words before that reason. A node that has ended the session was not unreachable.
+fn unreachable_prefix(reason: &str) -> &'static str {
+    if reason.starts_with(SESSION_ENDED) {
+        ""
+    } else {
+        "no node can be reached; the last one tried: "
     }
 }
 
@@ -189,7 +201,7 @@ impl CallError {
 #[derive(Clone, Debug, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum ListenError {
-    /// The application has ended the channel or the state, or the client has ended. No more events come.
+    /// The application has ended the channel, the state or the client. No more events come.
     #[error("the channel has ended")]
     Ended,
     /// Events may be missing here, or the client is another user now and the channel begins again. The listener
@@ -199,7 +211,7 @@ pub enum ListenError {
     /// An event has data of another type. The listener continues.
     #[error(transparent)]
     Json(#[from] JsonError),
-    /// The node has ended the channel, or has refused its presence. No more events come.
+    /// The node has ended the channel or the session, or has refused the presence. No more events come.
     #[error("{}", .0.reason())]
     Refused(Refusal),
 }

@@ -90,6 +90,8 @@ pub(super) struct ClientMachine {
     refusal: Option<(u16, String)>,
     /// How the sign-in of an `App` has answered the latest credential, unless it has accepted it.
     pub(super) denial: Option<Refusal>,
+    /// Why a node has ended the session for good, if it has.
+    pub(super) dismissal: Option<Refusal>,
     /// True once the refusal of the credentials has been reported to the application.
     are_credentials_refused: bool,
     pub(super) renewal: Renewal,
@@ -186,6 +188,7 @@ impl ClientMachine {
             connection_losses: 0,
             refusal: None,
             denial: None,
+            dismissal: None,
             are_credentials_refused: false,
             renewal: Renewal::default(),
             has_outdated_credentials: false,

@@ -439,7 +439,7 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
                     Some(Event::Message(got)) => read_change(&got.message, &self.read),
                     Some(Event::ChannelEnded { reason, .. }) => return self.why_ended(reason),
                     Some(_) => ReceivedChange::Gap,
-                    None => return SubscribeError::Ended,
+                    None => return self.why_client_ended(),
                 },
                 loaded = &mut loading => match loaded {
                     Ok(received) => received,
@@ -455,6 +455,12 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     fn why_ended(&self, reason: String) -> SubscribeError {
         let refusal = self.channel.hold.refusal().filter(|_| self.reports_error_codes);
         refusal.map_or(SubscribeError::Refused { reason }, SubscribeError::of_refusal)
+    }
+
+    fn why_client_ended(&self) -> SubscribeError {
+        let dismissal = self.channel.shared.read(|machine| machine.dismissal.clone());
+        let refusal = dismissal.filter(|_| self.reports_error_codes);
+        refusal.map_or(SubscribeError::Ended, SubscribeError::of_refusal)
     }
 
     /// Loads the state or an older page. The error ends the state.

@@ -420,3 +420,23 @@ fn a_simulated_client_notices_that_its_user_has_changed() {
         assert!(list.current().is_err());
     });
 }
+
+#[test]
+fn a_sign_out_reaches_listeners_calls_and_states_with_its_reason() {
+    let cluster = start(13);
+    cluster.run(async {
+        let ana = connect(&cluster, 0, "ana").await;
+        let room = ana.subscribe("/room/1").await.unwrap();
+        let mut said = room.on(SAID);
+        let mut list = ana.shared_state::<Vec<String>>("/list/1").await.unwrap();
+        let close = Close::new(CloseCode::Forbidden, "signed out");
+        cluster.handle(0).close_sessions(&Principal::new("ana").unwrap(), close).await.unwrap();
+
+        let error = said.next().await.unwrap_err();
+        assert_eq!((error.code(), &*error.to_string()), (Some("forbidden"), "signed out"));
+        assert_eq!(room.call::<usize>("say", "hi").await.unwrap_err().code(), Some("forbidden"));
+        assert_eq!(list.changed().await.unwrap_err().code(), Some("forbidden"));
+        let error = ana.connected().await.unwrap_err().to_string();
+        assert!(error.starts_with("the node has ended the session"), "{error}");
+    });
+}

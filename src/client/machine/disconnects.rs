@@ -8,10 +8,11 @@ use super::{ClientMachine, Phase};
 use crate::{
     client::{
         connector::Address,
+        errors::SESSION_ENDED,
         inbox::Event,
         nodes::{ProbeResult, Rejection},
     },
-    message::Refusal,
+    message::{Refusal, refusal::code::FORBIDDEN},
     proto::{Close, CloseCode},
 };
 
@@ -33,7 +34,10 @@ impl ClientMachine {
             return;
         }
         if FINAL_CODES.contains(&code) && !self.nodes.is_current_node_unverified() {
-            self.last_loss_reason = lost;
+            if !self.is_ended() {
+                self.dismissal = Some(refusal_of_close(code, reason));
+            }
+            self.last_loss_reason = format!("{SESSION_ENDED}: {lost}");
             return self.end(Phase::Ended, Event::Ended { code, reason: reason.to_owned() });
         }
         let target = Close::destination(code, reason).and_then(|url| self.nodes.current().at(url));
@@ -140,6 +144,13 @@ impl ClientMachine {
             self.attempt_abandoned_at = Some(now);
         }
     }
+}
+
+/// Returns the refusal with which channels and states report that a node has ended their session.
+fn refusal_of_close(code: u16, reason: &str) -> Refusal {
+    let refusal = Refusal::decode(if reason.is_empty() { SESSION_ENDED } else { reason });
+    let is_forbidden = code == CloseCode::Forbidden.get() || code == CloseCode::Policy.get();
+    if is_forbidden { refusal.or_code(FORBIDDEN) } else { refusal }
 }
 
 /// The close codes after which the client does not reconnect.

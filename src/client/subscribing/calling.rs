@@ -109,7 +109,8 @@ impl Channel {
 
     /// Wraps a call for this channel. Fails if the channel has ended or is read-only.
     fn call_envelope(&self, call: Message) -> Result<Message, CallError> {
-        if let Some(refusal) = self.hold.refusal() {
+        let dismissal = self.shared.read(|machine| machine.dismissal.clone());
+        if let Some(refusal) = self.hold.refusal().or(dismissal) {
             return Err(CallError::Refused(refusal));
         }
         self.envelope(call).map_err(|reason| match &*reason {

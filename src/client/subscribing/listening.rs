@@ -97,7 +97,10 @@ impl<T> Listener<T> {
             Some(Next::Event(queued)) => Some(Ok(queued)),
             Some(Next::Lost) => Some(Err(ListenError::Gap)),
             None if hold.is_active() && !machine.is_ended() => None,
-            None => Some(Err(hold.refusal().map_or(ListenError::Ended, ListenError::Refused))),
+            None => {
+                let refusal = hold.refusal().or_else(|| machine.dismissal.clone());
+                Some(Err(refusal.map_or(ListenError::Ended, ListenError::Refused)))
+            }
         });
         (self.read)(next.await?)
     }
