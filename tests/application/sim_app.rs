@@ -440,3 +440,19 @@ fn a_sign_out_reaches_listeners_calls_and_states_with_its_reason() {
         assert!(error.starts_with("the node has ended the session"), "{error}");
     });
 }
+
+#[test]
+fn a_state_has_its_own_change_even_if_another_node_has_just_written() {
+    let cluster = start(14);
+    cluster.run(async {
+        let (ana, bob) = (connect(&cluster, 0, "ana").await, connect(&cluster, 1, "bob").await);
+        let own = ana.shared_state("/list/1").reduce(ADDED, Vec::push).await.unwrap();
+        let rival = bob.subscribe("/list/1").await.unwrap();
+        for round in 0..10 {
+            rival.call::<serde_json::Value>("add", format!("bob {round}")).await.unwrap();
+            let item = format!("ana {round}");
+            own.change::<usize>("add", &item).await.unwrap();
+            assert_eq!(own.current().unwrap().last(), Some(&item));
+        }
+    });
+}

@@ -271,6 +271,11 @@ impl<S: Clone, C> Follower<S, C> {
         state
     }
 
+    /// Returns whether the confirmed state still lacks this client's change with this `number`.
+    pub(super) fn is_unconfirmed(&self, number: u64) -> bool {
+        self.own_changes.contains_key(&number)
+    }
+
     /// Returns a value that changes whenever the shown state may have.
     pub(super) fn revision(&self) -> Revision {
         Revision {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fmt, pin::Pin, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use tokio::time::timeout;
 
 use super::{Reducers, SharedState, follow, window::Window};
 use crate::{
@@ -16,6 +17,9 @@ use crate::{
     },
     message::{JsonError, Message, event::Event},
 };
+
+/// How long a committed change waits for the copy to show it. The copy may be unable to load.
+const SHOWN_WITHIN: Duration = Duration::from_secs(5);
 
 impl Client {
     /// Loads the shared state of a channel, and keeps a copy up to date. Add a [reducer](Follow::reduce) for each kind
@@ -181,7 +185,8 @@ impl<S: Clone> LiveState<S> {
     }
 
     /// Calls a handler that returns `Changed`, and returns the new version and the answer. If `name` has a reducer, the
-    /// state shows the change at once. While the client is offline, the change waits.
+    /// state shows the change at once. Otherwise this returns once the state has that version, or 5 s after the answer.
+    /// While the client is offline, the change waits.
     ///
     /// # Errors
     ///
@@ -196,27 +201,11 @@ impl<S: Clone> LiveState<S> {
         name: &str,
         data: impl Serialize,
     ) -> Result<Committed<A>, CallError> {
-        let inner = &*self.0.inner;
-        let call = Message::json(&(name, data))?;
-        let shown = (inner.read)(&call.parse_json()?);
-        let (permit, envelope) = inner.channel.begin_call(call).await?;
-        self.check_user()?;
-        // Without a reducer, nothing shows. The answer's version still reveals a change that was never published.
-        let shown = shown.unwrap_or(NamedChange { name: "", data: Value::Null });
-        let number = inner.follower.lock().add_own_change(shown);
-        inner.wake_task.notify_one();
-        let record_version = |version| {
-            inner.follower.lock().handle_answer(number, version, clock::now());
-            inner.wake_task.notify_one();
-        };
-        // Without a version, the change is taken back. This has no effect once a version is recorded.
-        let _take_back = OnDrop::new(|| record_version(None));
-        let answer =
-            inner.channel.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
-        let reason = "the handler has not returned `Changed`".to_owned();
-        let answer = answer.ok_or(JsonError::Read { reason })?;
-        record_version(answer.parse_json::<Value>()?["version"].as_u64());
-        Ok(answer.parse_json()?)
+        let (committed, hidden) = self.commit(name, data).await?;
+        if let Some(number) = hidden {
+            self.wait_until_shown(number, SHOWN_WITHIN).await;
+        }
+        Ok(committed)
     }
 
     /// Does the same as `change`, with the time limit of [`call_within`](Self::call_within).
@@ -234,8 +223,52 @@ impl<S: Clone> LiveState<S> {
         data: impl Serialize,
         within: Duration,
     ) -> Result<Committed<A>, CallError> {
-        let answer = self.0.inner.channel.shared.within(within, self.change(name, data)).await;
-        answer.unwrap_or(Err(CallError::TimedOut { within }))
+        let began = clock::now();
+        let answer = self.0.inner.channel.shared.within(within, self.commit(name, data)).await;
+        let (committed, hidden) = answer.ok_or(CallError::TimedOut { within })??;
+        if let Some(number) = hidden {
+            let left = within.saturating_sub(clock::now() - began);
+            self.wait_until_shown(number, left.min(SHOWN_WITHIN)).await;
+        }
+        Ok(committed)
+    }
+
+    /// Sends a change, and returns the answer. Also returns the change's number if no reducer shows it yet.
+    async fn commit<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+    ) -> Result<(Committed<A>, Option<u64>), CallError> {
+        let inner = &*self.0.inner;
+        let call = Message::json(&(name, data))?;
+        let shown = (inner.read)(&call.parse_json()?);
+        let (permit, envelope) = inner.channel.begin_call(call).await?;
+        self.check_user()?;
+        let is_hidden = shown.is_none();
+        // Without a reducer, nothing shows. The answer's version still reveals a change that was never published.
+        let shown = shown.unwrap_or(NamedChange { name: "", data: Value::Null });
+        let number = inner.follower.lock().add_own_change(shown);
+        inner.wake_task.notify_one();
+        let record_version = |version| {
+            inner.follower.lock().handle_answer(number, version, clock::now());
+            inner.wake_task.notify_one();
+        };
+        // Without a version, the change is taken back. This has no effect once a version is recorded.
+        let _take_back = OnDrop::new(|| record_version(None));
+        let answer =
+            inner.channel.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
+        let reason = "the handler has not returned `Changed`".to_owned();
+        let answer = answer.ok_or(JsonError::Read { reason })?;
+        record_version(answer.parse_json::<Value>()?["version"].as_u64());
+        Ok((answer.parse_json()?, is_hidden.then_some(number)))
+    }
+
+    /// Waits until the state has this client's change with this `number`, or has ended.
+    async fn wait_until_shown(&self, number: u64, within: Duration) {
+        let mut status = self.0.status.clone();
+        let is_missing = || self.0.inner.follower.lock().is_unconfirmed(number);
+        let shown = async { while is_missing() && status.changed().await.is_ok() {} };
+        let _ = timeout(within, shown).await; // The change is committed in any case.
     }
 }
 
