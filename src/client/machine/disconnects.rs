@@ -4,6 +4,8 @@
 
 use std::{fmt::Display, time::Instant};
 
+use tracing::{info, warn};
+
 use super::{ClientMachine, Phase};
 use crate::{
     client::{
@@ -35,6 +37,7 @@ impl ClientMachine {
         }
         if FINAL_CODES.contains(&code) && !self.nodes.is_current_node_unverified() {
             if !self.is_ended() {
+                info!(code, reason, "session ended by the node");
                 self.dismissal = Some(refusal_of_close(code, reason));
             }
             self.last_loss_reason = format!("{SESSION_ENDED}: {lost}");
@@ -83,6 +86,7 @@ impl ClientMachine {
         self.unsent_fleeting.clear();
         self.current_user.handle_failure();
         if self.renewal.try_finish() || self.is_live() {
+            info!(node = %self.nodes.current(), %reason, "connection lost, reconnecting");
             self.inbox.handle_event(Event::Interrupted { reason: self.last_loss_reason.clone() });
         }
         if rejection.is_about_credentials() && !self.nodes.is_current_node_unverified() {
@@ -133,6 +137,7 @@ impl ClientMachine {
         // Before there is a session, `connect` reports the refusal instead.
         if self.session.is_some() && !self.are_credentials_refused {
             self.are_credentials_refused = true;
+            warn!(status, reason = %self.last_loss_reason, "credentials refused, retrying");
             self.inbox
                 .handle_event(Event::Refused { status, reason: self.last_loss_reason.clone() });
         }

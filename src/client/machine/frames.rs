@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde::de::IgnoredAny;
+use tracing::info;
 
 use super::{ClientMachine, Liveness, Phase};
 use crate::{
@@ -44,6 +45,9 @@ impl ClientMachine {
         let is_renewed = self.renewal.try_finish();
         let was_lost = is_new_connection && !is_renewed;
         let is_new_session = !resumed || self.session.is_none_or(|(known, _)| known != session);
+        if was_lost && self.session_to_continue().is_some() {
+            info!(node = %self.nodes.current(), resumed = !is_new_session, "reconnected");
+        }
         self.channels.handle_hello(is_new_connection, is_new_session);
         self.connection += 1; // This node knows none of the earlier marks.
         match self.session.replace((session, node)) {
