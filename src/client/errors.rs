@@ -163,7 +163,7 @@ pub enum CallError {
     #[error(transparent)]
     Json(#[from] JsonError),
     /// The handler or the node has refused the call, or the handler has failed. Trying again may help if the refusal
-    /// is temporary.
+    /// is temporary. After the code `internal`, the handler may have committed its work all the same.
     #[error("{}", .0.reason())]
     Refused(Refusal),
     /// The session has ended or expired, or the client is another user now. The handler may have run.
