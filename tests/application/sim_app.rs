@@ -369,7 +369,7 @@ fn a_test_does_not_wait_forever() {
 #[test]
 fn a_client_keeps_its_connection_until_it_has_fetched_a_new_credential() {
     #[expect(clippy::disallowed_methods, reason = "a credential expires at a calendar time")]
-    async fn for_100_seconds() -> Result<Principal> {
+    async fn for_100_seconds(_: Cookies) -> Result<Principal> {
         Ok(Principal::new("ana")?.until(SystemTime::now() + 100 * SECOND))
     }
     let room = Channel::new(signed_in).on("say", say);
