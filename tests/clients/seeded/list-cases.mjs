@@ -8,6 +8,25 @@ import { Dice } from "./clock.mjs";
 const REST_MS = 15_000;
 
 export const LIST_CASES = {
+  async "a load that a balancer gives to a frozen node is repeated within seconds"(world) {
+    const { follow } = await openList(world, 3);
+    world.line.hosts.site = "every other frozen";
+    const list = follow(50);
+    await world.clock.pass(5000);
+    assert.equal(list.state?.length, 3);
+  },
+
+  async "the reducer of a call reports its error once, and the change is still made"({ open, clock }) {
+    const { client } = await open();
+    const errors = [];
+    const failing = (state, change, info) => (info.pending ? change.missing.field : reduce(state, change, info));
+    const list = client.follow(BOARD, failing, { onError: (error) => errors.push(error.name) });
+    await clock.pass(1000);
+    for (const text of ["a", "b"]) list.change(text);
+    await clock.pass(1000);
+    assert.deepEqual([errors, list.state.length], [["TypeError", "TypeError"], 2]);
+  },
+
   async "followers get the most rows that any of them wants, whoever comes first"(world) {
     const { follow, rest } = await openList(world, 120);
     for (const order of [[1, 50], [50, 1]]) {

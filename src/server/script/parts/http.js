@@ -58,6 +58,28 @@ export async function request(url, { timeout, onPiece, onHeaders, signal, ...ini
 }
 
 /**
+ * Returns the first answer of several attempts, because a balancer may give a request to a frozen node. While no answer
+ * comes, further attempts begin beside the earlier ones, each after twice the wait. The caller aborts those that remain.
+ * @template T
+ * @param {(isRepeat: boolean) => Promise<T> | undefined} attempt Returns undefined to skip a repeat.
+ * @param {number | null} firstWaitMs With null, there is only one attempt.
+ * @returns {Promise<T>}
+ */
+export function firstAnswer(attempt, firstWaitMs) {
+  let timer;
+  return new Promise((resolve) => {
+    const repeatIn = (/** @type {number} */ ms) => {
+      timer = setTimeout(() => {
+        repeatIn(2 * ms);
+        attempt(true)?.then(resolve);
+      }, ms);
+    };
+    attempt(false).then(resolve);
+    if (firstWaitMs !== null) repeatIn(firstWaitMs);
+  }).finally(() => clearTimeout(timer));
+}
+
+/**
  * Sends an empty POST that completes even if the user leaves the page.
  * @type {(url: string, credentials: RequestCredentials | undefined) => void}
  */

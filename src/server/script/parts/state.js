@@ -264,7 +264,7 @@ class FollowedState {
       try {
         return reduce(state, change, { pending: false });
       } catch (error) {
-        if (!(error instanceof MissingReducer)) queueMicrotask(() => this.#fail(error));
+        this.#reportReducerError(error);
         throw error;
       }
     }, this.#leastRows);
@@ -375,12 +375,14 @@ class FollowedState {
     this.#revision = revision;
     const [{ reduce }] = this.followers;
     let state = confirmed;
-    for (const { change } of own) {
+    for (const pending of own) {
       try {
-        state = reduce(state, change, { pending: true });
-      } catch {
-        // It has no reducer, or does not fit the latest state. The handler decides.
+        state = reduce(state, pending.change, { pending: true });
+      } catch (error) {
+        // A change that has fitted at first may not fit a later state. The handler decides.
+        if (!pending.wasTried) this.#reportReducerError(error);
       }
+      pending.wasTried = true;
     }
     this.#show({ state, confirmed, version, status: "ready", error: failures > 0 ? this.view.error : null, hasOlder });
   }
@@ -421,6 +423,11 @@ class FollowedState {
     this.view = view;
     // A callback may cause a newer view. All followers have then received that one, and must not get this one.
     for (const follower of this.followers) if (this.view === view) follower.show(view);
+  }
+
+  /** @param {any} error */
+  #reportReducerError(error) {
+    if (!(error instanceof MissingReducer)) queueMicrotask(() => this.#fail(error));
   }
 
   /** @param {any} error */

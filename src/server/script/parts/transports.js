@@ -2,7 +2,7 @@
 
 import { isCrossOrigin, partsOf } from "./address.js";
 import { listen, now, sleep, withTimeout } from "./common.js";
-import { closedWith, request, sendCloseBeacon } from "./http.js";
+import { closedWith, firstAnswer, request, sendCloseBeacon } from "./http.js";
 import { TabScheduler, TURN_S } from "./tab-scheduler.js";
 
 // The longest body of a POST with several pushes, in characters. A longer push is posted alone.
@@ -308,26 +308,17 @@ class HttpConnection {
     const { credentials, postTimeout, progress } = this.#hooks;
     const posting = new AbortController();
     const unlisten = listen(this.#closing.signal, { abort: () => posting.abort() });
-    let timer;
-    const answer = await new Promise((resolve) => {
-      const post = async () => {
-        const began = now();
-        const own = await request(this.#url({}), { method: "POST", body, credentials, onHeaders: this.#hooks.onHeaders, timeout: postTimeout, signal: posting.signal });
-        if (own.ok && mayRepeat) this.expectedPostMs = 2 * (now() - began);
-        resolve(own);
-      };
-      const repeatIn = (/** @type {number} */ ms) => {
-        timer = setTimeout(() => {
-          repeatIn(2 * ms);
-          if (progress.isBusy) return;
-          if (isOutdated()) resolve(null);
-          else post();
-        }, ms);
-      };
-      post();
-      if (mayRepeat) repeatIn(Math.max(SECOND_POST_MS, this.expectedPostMs));
-    });
-    clearTimeout(timer);
+    const post = async () => {
+      const began = now();
+      const own = await request(this.#url({}), { method: "POST", body, credentials, onHeaders: this.#hooks.onHeaders, timeout: postTimeout, signal: posting.signal });
+      if (own.ok && mayRepeat) this.expectedPostMs = 2 * (now() - began);
+      return own;
+    };
+    const attempt = (/** @type {boolean} */ isRepeat) => {
+      if (isRepeat && progress.isBusy) return undefined;
+      return isRepeat && isOutdated() ? Promise.resolve(null) : post();
+    };
+    const answer = await firstAnswer(attempt, mayRepeat ? Math.max(SECOND_POST_MS, this.expectedPostMs) : null);
     unlisten();
     posting.abort();
     if (answer?.endsConnection) this.#handleLoss(answer);

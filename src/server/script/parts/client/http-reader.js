@@ -1,8 +1,11 @@
 // The GET requests with which a client reads history and shared states, outside its connection.
 
 import { now, sleep } from "../common.js";
-import { HTTP_TIMEOUT_MS, request } from "../http.js";
+import { firstAnswer, HTTP_TIMEOUT_MS, request } from "../http.js";
 import { CHECK_EVERY_MS } from "./liveness.js";
+
+// After this time, a GET whose answer has not begun is sent again.
+const SECOND_GET_MS = 4000;
 
 /**
  * @typedef {object} HttpReaderHooks
@@ -42,7 +45,11 @@ export class HttpReader {
     const notConnected = { why: this.#client.error?.message ?? "the client is not connected" };
     if (phase.name !== "open") return { ...notConnected, code: 1000 };
     const sentAt = now();
-    const answer = await request(phase.address(query), { credentials: phase.credentials, timeout: hooks.timeout });
+    const reading = new AbortController();
+    let hasBegun = false;
+    const options = { credentials: phase.credentials, timeout: hooks.timeout, signal: reading.signal, onHeaders: () => (hasBegun = true) };
+    const answer = await firstAnswer(() => (hasBegun ? undefined : request(phase.address(query), options)), SECOND_GET_MS);
+    reading.abort();
     const { ok, status, isFromNode, isTimeout, origin } = answer;
     // After `renew`, the answer may be for the previous user.
     if (phase !== hooks.phase()) return ok && !hooks.isPaused() ? answer : notConnected;

@@ -23,7 +23,8 @@ export const WINDOW_ROWS = 5000;
 
 /**
  * @typedef {{ version: number, state?: any, cursor?: string, start?: number }} Loaded The result of a load. `state` is missing if the client already had this version.
- * @typedef {{ change: any, number: number, version?: number }} OwnChange It has a version once it is answered.
+ * @typedef {{ change: any, number: number, version?: number, wasTried?: boolean }} OwnChange It has a version once it is answered,
+ * and was tried once its reducer has run.
  * @typedef {object} Load
  * @property {number | "none"} known The version for which the node may leave the state out.
  * @property {string} rows
