@@ -10,11 +10,15 @@
 use std::{
     io, mem,
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
@@ -43,6 +47,9 @@ const MAX_REDIRECTS: usize = 5;
 
 /// How long a request may be silent once the client has lost its node.
 const AFTER_LOSS: Duration = Duration::from_secs(1);
+
+/// After this time, a read whose answer has not begun is sent again. Each further wait is twice as long.
+const SECOND_READ_AFTER: Duration = Duration::from_secs(4);
 
 /// A node or a proxy, and the credentials that the client presents there.
 #[derive(Debug)]
@@ -100,12 +107,7 @@ impl<'a> HttpReader<'a> {
             .ok_or(io::ErrorKind::NotConnected)?;
         let protocol_headers =
             [protocol_headers, &[(TRACKING_ID, Some(session.to_string()))]].concat();
-        let mut requests = Requests::new(shared, &endpoint, Purpose::Read);
-        let body = None;
-        let answer = requests.send(&protocol_headers, body, within).await;
-        let answer = answer.inspect_err(|_| {
-            self.last_progress_at = requests.last_progress_at.unwrap_or(self.last_progress_at)
-        })?;
+        let answer = self.first_answer(&endpoint, &protocol_headers, within).await?;
         if shared.read(ClientMachine::session_to_continue) != Some(session) {
             return Err(io::Error::other("the session has changed"));
         }
@@ -113,6 +115,39 @@ impl<'a> HttpReader<'a> {
             shared.handle(ClientMachine::handle_stale_session);
         }
         Ok(answer)
+    }
+
+    /// Sends a GET, and repeats it while no answer begins, because a balancer may have given it to a frozen node. The
+    /// earlier attempts stay open, in case the node is only slow. Returns the first result.
+    async fn first_answer(
+        &mut self,
+        endpoint: &Endpoint,
+        protocol_headers: &[OwnHeader],
+        within: Duration,
+    ) -> io::Result<HttpResponse> {
+        let shared = self.shared;
+        let has_answer_begun = &AtomicBool::new(false);
+        let attempt = || async move {
+            let mut requests = Requests::new(shared, endpoint, Purpose::Read);
+            requests.has_answer_begun = Some(has_answer_begun);
+            let body = None;
+            let answer = requests.send(protocol_headers, body, within).await;
+            (answer, requests.last_progress_at)
+        };
+        let mut attempts = FuturesUnordered::from_iter([attempt()]);
+        let mut wait = SECOND_READ_AFTER;
+        loop {
+            if let Ok(Some((answer, progress_at))) = timeout(wait, attempts.next()).await {
+                if let (Err(_), Some(progress_at)) = (&answer, progress_at) {
+                    self.last_progress_at = progress_at;
+                }
+                return answer;
+            }
+            if !has_answer_begun.load(Relaxed) {
+                attempts.push(attempt());
+            }
+            wait *= 2;
+        }
     }
 }
 
@@ -124,6 +159,8 @@ pub(super) struct Requests<'a> {
     /// How many connections the client had lost at the beginning.
     connection_losses: u64,
     last_progress_at: Option<Instant>,
+    /// Is set when the head of a successful response arrives.
+    has_answer_begun: Option<&'a AtomicBool>,
     /// The connection, while no request uses it. So dropping a request closes its connection.
     idle: Option<Connection>,
 }
@@ -137,7 +174,15 @@ struct Connection {
 impl<'a> Requests<'a> {
     pub(super) fn new(shared: &'a Shared, endpoint: &'a Endpoint, purpose: Purpose) -> Self {
         let connection_losses = shared.read(|machine| machine.connection_losses);
-        Self { shared, endpoint, purpose, connection_losses, last_progress_at: None, idle: None }
+        Self {
+            shared,
+            endpoint,
+            purpose,
+            connection_losses,
+            last_progress_at: None,
+            has_answer_begun: None,
+            idle: None,
+        }
     }
 
     /// Sends a request with the application's credentials and the `protocol_headers`. It is a POST if it has a
@@ -227,6 +272,9 @@ impl<'a> Requests<'a> {
         status: StatusCode,
         within: Duration,
     ) -> io::Result<Vec<u8>> {
+        if let Some(has_answer_begun) = self.has_answer_begun.filter(|_| status.is_success()) {
+            has_answer_begun.store(true, Relaxed);
+        }
         let mut body = Limited::new(body, MAX_FRAME_BYTES);
         let mut whole = Vec::new();
         while let Some(frame) = self.unless_silent(within, body.frame()).await? {

@@ -86,6 +86,32 @@ fn a_guard_that_returns_retry_keeps_a_call_waiting_for_a_limited_time() {
 }
 
 #[test]
+fn a_load_that_gets_no_answer_is_sent_again_within_seconds() {
+    /// Holds up one request, as a frozen node behind a balancer does.
+    async fn sign_in(State(hangs_once): State<Flag>) -> Result<Principal> {
+        if hangs_once.swap(false, SeqCst) {
+            pending::<()>().await;
+        }
+        Ok(Principal::new("ana")?)
+    }
+    let hangs_once = Flag::default();
+    let counter = Channel::new(anyone).load(async || Ok(Versioned::new(1, 7)));
+    let app =
+        App::with_state(Arc::clone(&hangs_once)).sign_in(sign_in).channel("/counter", counter);
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        hangs_once.store(true, SeqCst);
+
+        let loading = async { ana.shared_state::<u32>("/counter").await.unwrap() };
+        let counter = tokio::time::timeout(6 * SECOND, loading).await.unwrap();
+
+        assert!(!hangs_once.load(SeqCst));
+        assert_eq!(counter.current().unwrap(), 7);
+    });
+}
+
+#[test]
 fn a_sign_out_during_a_sign_in_keeps_the_client_out() {
     async fn slow_sign_in(State(is_revoked): State<Flag>) -> Result<Principal> {
         let was_revoked = is_revoked.load(SeqCst);
