@@ -53,8 +53,8 @@ pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
 pub(crate) use core::{
     DelayedConfirmation, GracefulDisconnect, Memberships, PushScheduler, SessionEnd,
-    advance_startup, ask_peers, have_answered, incoming_snapshot_bytes, is_cut_off, is_returning,
-    is_unconfirmed, linked_peers, may_lack_sessions, record_departure, silent_nodes,
+    advance_startup, ask_peers, have_answered, hold_fleeting, incoming_snapshot_bytes, is_cut_off,
+    is_returning, is_unconfirmed, linked_peers, may_lack_sessions, record_departure, silent_nodes,
     unreplicated_count,
 };
 pub use duties::{

@@ -84,9 +84,9 @@ pub(crate) use pushes::{scheduler::PushScheduler, session_end::SessionEnd};
 pub(crate) use reading::delayed_confirmation::DelayedConfirmation;
 #[cfg(feature = "node")]
 pub(crate) use reading::graceful_disconnect::GracefulDisconnect;
-#[cfg(feature = "node")]
-pub(crate) use reading::is_unconfirmed;
 pub(crate) use reading::memberships::Memberships;
+#[cfg(feature = "node")]
+pub(crate) use reading::{hold_fleeting, is_unconfirmed};
 use takeover::Takeover;
 
 use super::limits::{CoreLimits, Refused};

@@ -29,7 +29,7 @@ use crate::{
     message::Message,
     proto::{
         Attached, AttachmentKey, Batch, Bookmark, Budget, Choice, Close, Detachment, Entry, Mark,
-        Position, Push, PushFacts, wire::postman::Subscribed,
+        Position, Push, PushFacts, hold_fleeting, wire::postman::Subscribed,
     },
 };
 
@@ -51,6 +51,8 @@ pub(crate) struct Feed {
     pub(super) is_stock: bool,
     loan: LastLoan,
     is_detached: AtomicBool,
+    /// The last value that was passed to [`hold_fleeting`](Self::hold_fleeting).
+    holds_fleeting: bool,
     /// The memory of the pages in the last batch. A transport asks for the next batch once it has written that one.
     history_pages: OnceLock<Box<Mutex<Vec<HeldPage>>>>,
 }
@@ -66,6 +68,7 @@ impl Feed {
             is_stock: false,
             loan: Default::default(),
             is_detached: Default::default(),
+            holds_fleeting: false,
             history_pages: OnceLock::new(),
         }
     }
@@ -122,6 +125,15 @@ impl Feed {
             AttachmentStep::Write { now } => Ok((batch, now)),
             AttachmentStep::End(close) => Err(close),
         })
+    }
+
+    /// Sets whether ephemeral messages stay in the client's queue, instead of being part of the next batches. Only a
+    /// change takes the core's lock.
+    pub(super) fn hold_fleeting(&mut self, is_held: bool) {
+        if self.holds_fleeting != is_held {
+            self.holds_fleeting = is_held;
+            self.hub.with(|core, _| hold_fleeting(core, self.key(), is_held));
+        }
     }
 
     /// Passes a push of the client to the core.

@@ -392,3 +392,14 @@ impl Core {
 pub(crate) fn is_unconfirmed(core: &Core, key: AttachmentKey, mark: Mark) -> bool {
     core.attachments.get(key).is_some_and(|attachment| attachment.awaits(mark))
 }
+
+/// Sets whether an attachment's fleeting messages stay in their queue, where newer ones replace them. Wakes the
+/// attachment when it may read those that have waited.
+#[cfg(feature = "node")]
+pub(crate) fn hold_fleeting(core: &mut Core, key: AttachmentKey, is_held: bool) {
+    let Some(attachment) = core.attachments.get_mut(key) else { return };
+    attachment.holds_fleeting = is_held;
+    if !is_held && !attachment.fleeting.is_empty() {
+        core.attachments.wake(key);
+    }
+}

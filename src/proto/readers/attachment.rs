@@ -76,6 +76,8 @@ pub(in crate::proto) struct Attachment {
     /// True if the transport waits to be woken.
     pub(in crate::proto) waiting: bool,
     pub(in crate::proto) fleeting: ClientQueue,
+    /// True if fleeting messages stay in their queue, because too many are in flight to the client.
+    pub(in crate::proto) holds_fleeting: bool,
     /// The stored pushes that are still to be acknowledged to the client.
     pub(in crate::proto) acknowledged: SmallVec<[StoredPush; 1]>,
     /// See [`Batch::shows_life`].
@@ -132,6 +134,7 @@ impl Attachment {
             topic_batch_streak: (TopicKey(0), 0),
             waiting: false,
             fleeting: ClientQueue::default(),
+            holds_fleeting: false,
             acknowledged: SmallVec::new(),
             shows_life: false,
             unstored: 0,
@@ -360,7 +363,7 @@ impl Attachment {
         self.had_unmarked_items = self.unmarked;
         self.unmarked_messages += batch.entries.len() as u64;
         self.unmarked |= !batch.entries.is_empty() || !batch.gaps.is_empty();
-        if !self.fleeting.is_empty() {
+        if !self.fleeting.is_empty() && !self.holds_fleeting {
             batch.fleeting.extend(self.fleeting.take(&mut left).map(|fleeting| fleeting.entry));
         }
         batch.more |= !left.has_room();

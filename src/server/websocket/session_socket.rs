@@ -25,6 +25,7 @@ use std::{
 };
 
 use super::{
+    fleeting_window::FleetingWindow,
     frame,
     socket_task::{MAX_MISSED, SocketProtocol, SocketTask},
 };
@@ -78,6 +79,7 @@ struct SessionProtocol {
     feed: Feed,
     dialect: Dialect,
     mark_timer: MarkTimer,
+    fleeting_window: FleetingWindow,
     cork: PushCork,
     /// Why reading from the client is paused, if it is.
     blocked: Option<Blocked>,
@@ -169,6 +171,7 @@ pub(in crate::server) fn serve<IO: Io>(
         prompt_marks_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },
         feed,
         mark_timer: MarkTimer::new(dialect.marks_within(), now),
+        fleeting_window: FleetingWindow::default(),
         cork: PushCork::default(),
         dialect,
         blocked: Some(Blocked::Takeover),
@@ -250,6 +253,8 @@ impl SocketProtocol for SessionProtocol {
         if self.graceful_close.is_some() {
             return Ok(Backlog::Empty);
         }
+        // While reading is paused, no pong could end the wait.
+        self.feed.hold_fleeting(self.fleeting_window.is_full() && self.blocked.is_none());
         let topic = self.dialect.mark_topic();
         let mut mark_from = self.mark_timer.earliest_piggyback_at();
         let mark = self.pending_mark.is_none().then_some(WantedMark { from: mark_from, topic });
@@ -392,6 +397,8 @@ impl SessionProtocol {
             self.send_close(socket, &graceful_close.close);
             return self.acknowledge_all();
         }
+        self.fleeting_window.handle_pong(number);
+        self.feed.hold_fleeting(self.fleeting_window.is_full());
         if self.heartbeat_ping.take_if(|ping| *ping <= number).is_some() {
             // The heartbeat call is dropped if the handler's mailbox is full.
             let _ = self.feed.mailbox().try_call(Call::Heartbeat);
@@ -427,6 +434,7 @@ impl SessionProtocol {
     fn ping(&mut self, socket: &mut Socket<impl Io>) -> u64 {
         self.pings_sent += 1;
         socket.push(frame::ping(self.pings_sent));
+        self.fleeting_window.handle_ping(self.pings_sent);
         self.pings_sent
     }
 
@@ -516,6 +524,8 @@ impl SessionProtocol {
             self.unmarked_bytes = self.unmarked_bytes.saturating_add(frame.len());
             socket.push_shared(frame);
         });
+        let fleeting_bytes = batch.fleeting.iter().map(|entry| self.dialect.message(entry).len());
+        self.fleeting_window.handle_written(fleeting_bytes.sum());
         let mut mark = batch.mark.take();
         if !batch.entries.is_empty() || !batch.gaps.is_empty() {
             trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
@@ -535,6 +545,9 @@ impl SessionProtocol {
         }
         if mark.is_some() {
             self.mark(socket, mark);
+        }
+        if self.fleeting_window.is_ping_due() {
+            self.ping(socket);
         }
     }
 

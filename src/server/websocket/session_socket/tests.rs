@@ -8,10 +8,10 @@ use super::*;
 use crate::{
     hub::{HEARTBEAT, Hub},
     id::SessionId,
-    proto::{Presence, Recipients},
+    proto::{Fleeting, Presence, Recipients},
     server::{
         feed::tests::{SESSION, connect, path},
-        websocket::socket_task::CLOSE_TIMEOUT,
+        websocket::{fleeting_window::MAX_IN_FLIGHT_BYTES, socket_task::CLOSE_TIMEOUT},
     },
 };
 
@@ -258,5 +258,64 @@ async fn read_numbers(
             next += 1;
             has_read.send_modify(|most| *most = next.max(*most));
         }
+    }
+}
+
+/// Reads up to the first text that contains `wanted`, and answers no ping. Returns the bytes of the cursor events
+/// before that text, and the payloads of the pings.
+async fn read_until(client: &mut DuplexStream, wanted: &str) -> (usize, Vec<Vec<u8>>) {
+    let mut cursor_bytes = 0;
+    let mut pings = Vec::new();
+    loop {
+        let first = client.read_u8().await.unwrap();
+        let len = match client.read_u8().await.unwrap() {
+            frame::SHORT => usize::from(client.read_u16().await.unwrap()),
+            len => usize::from(len),
+        };
+        let mut payload = vec![0; len];
+        client.read_exact(&mut payload).await.unwrap();
+        let text = String::from_utf8_lossy(&payload).into_owned();
+        if first == 0x89 {
+            pings.push(payload);
+        } else if text.contains(wanted) {
+            return (cursor_bytes, pings);
+        } else if text.contains("cursor") {
+            cursor_bytes += len;
+        }
+    }
+}
+
+/// Goal: old ephemeral events do not pile up in a proxy's buffers, and a stored message needs no pong.
+///
+/// Method: the connection buffers everything. The client reads nothing while a cursor moves 2,000 times.
+#[tokio::test(start_paused = true)]
+async fn a_slow_client_gets_few_old_ephemeral_events_and_then_the_newest() {
+    let plain = "X-Atmosphere-Transport=websocket&X-Atmosphere-Framework=5.0.1";
+    for query in [plain.to_owned(), format!("{plain}&X-Exosphere-Postman=1&X-atmo-protocol")] {
+        let (feed, asked) = connect(&query);
+        let hub = Arc::clone(feed.hub());
+        hub.with(|core, now| core.join(SESSION, &path(), now)).unwrap();
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
+        hub.tasks().spawn(tracing::Span::none(), serve(socket, feed, &asked, &path()));
+        for number in 1..=2_000 {
+            let text = format!("cursor at {number} {}", "x".repeat(80));
+            let sender = Some(SessionId::from_bits(9));
+            let event = Fleeting::new(sender, path(), Recipients::Everyone, text.into());
+            hub.with(|core, _| core.publish_fleeting(&event)).unwrap();
+            tokio::time::sleep(Duration::from_millis(1)).await; // In paused time: until all tasks are idle.
+        }
+        hub.with(|core, now| core.publish(&path(), Recipients::Everyone, "stroke".into(), now))
+            .unwrap();
+
+        let (old_bytes, pings) = read_until(&mut client, "stroke").await;
+        assert!(old_bytes <= MAX_IN_FLIGHT_BYTES + 256, "{query}: {old_bytes}");
+        assert!((3..=4).contains(&pings.len()), "{query}: {pings:?}");
+
+        let pong = [&b"\x8a\x88\0\0\0\0"[..], &pings[pings.len() - 1][..]].concat();
+        client.write_all(&pong).await.unwrap();
+        let newest = read_until(&mut client, "cursor at 2000 ");
+        let (old_bytes, _) = tokio::time::timeout(Duration::from_secs(1), newest).await.unwrap();
+        assert_eq!(old_bytes, 0, "{query}");
     }
 }
