@@ -29,7 +29,10 @@ use crate::{
     base::{Tasks, logging::quietly, message_of},
     id::{SessionId, TopicName},
     message::Message,
-    proto::{Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord},
+    proto::{
+        Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord,
+        wire::channels::Envelope,
+    },
 };
 
 /// How many calls may wait for a handler. At the limit, the node does not read from the client.
@@ -86,6 +89,11 @@ pub(crate) trait HandlerCall: Send + 'static {
         false
     }
 
+    /// Returns whether this is an ephemeral call to a channel, which may be dropped for a newer one.
+    fn is_fleeting(&self) -> bool {
+        false
+    }
+
     /// Merges this call into a queued one, if they can be coalesced. Returns whether it did.
     fn try_merge<'a>(&self, queued_calls: impl DoubleEndedIterator<Item = &'a mut Self>) -> bool {
         let _ = queued_calls;
@@ -120,7 +128,12 @@ impl HandlerCall for Call {
     }
 
     fn is_channel_envelope(&self) -> bool {
-        matches!(self, Self::Message(message) if crate::proto::wire::channels::Envelope::is_one(message))
+        matches!(self, Self::Message(message) if Envelope::is_one(message))
+    }
+
+    /// A client's other calls to channels are stored, and come as `Push`.
+    fn is_fleeting(&self) -> bool {
+        matches!(self, Self::Message(message) if Envelope::topic_of(message).is_some())
     }
 
     fn is_message(&self) -> bool {
@@ -170,6 +183,11 @@ pub(crate) trait BoundHandler<C = Call>: Send + Sync {
     /// Logs a failure of the handler.
     fn log(&self, fault: HandlerFault<'_>) {
         let _ = fault;
+    }
+
+    /// Counts and logs an ephemeral call that a full mailbox has dropped.
+    fn record_displaced(&self, call: &C) {
+        let _ = call;
     }
 }
 
@@ -235,9 +253,15 @@ impl<C: HandlerCall> Mailbox<C> {
     }
 
     /// Queues a call, if there is room.
+    ///
+    /// An ephemeral call is always queued, because the newest one matters most. The oldest ephemeral calls make room
+    /// for it. If other calls fill the mailbox, it is the only ephemeral call that waits.
     pub(crate) fn try_post(self: &Arc<Self>, call: C) -> Result<(), MailboxFull<C>> {
-        let has_room = self.queue.lock().has_room();
-        if !has_room {
+        if call.is_fleeting() {
+            while let Some(displaced) = self.displace_oldest_fleeting() {
+                quietly(|| self.handler.record_displaced(&displaced));
+            }
+        } else if !self.queue.lock().has_room() {
             return Err(MailboxFull(call));
         }
         self.post(call);
@@ -281,6 +305,20 @@ impl<C: HandlerCall> Mailbox<C> {
     pub(crate) fn has_reserve(&self) -> bool {
         let queue = self.queue.lock();
         queue.calls.len() < 64 * MAX_WAITING && queue.bytes < 8 * MAX_WAITING_BYTES
+    }
+
+    /// If the mailbox is full, removes and returns its oldest ephemeral call. Spares a call whose sender waits for it.
+    fn displace_oldest_fleeting(&self) -> Option<C> {
+        let mut queue = self.queue.lock();
+        if queue.has_room() {
+            return None;
+        }
+        let may_drop =
+            |queued: &QueuedCall<C>| queued.answer.is_none() && queued.call.is_fleeting();
+        let oldest = queue.calls.iter().position(may_drop)?;
+        let call = queue.calls.remove(oldest)?.call;
+        queue.bytes -= call.bytes();
+        Some(call)
     }
 
     /// Queues a call. If the mailbox is idle, spawns a task in `span` that runs calls until the queue is

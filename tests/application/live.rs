@@ -2,6 +2,7 @@
 
 mod access;
 mod compiler;
+mod ephemeral;
 mod local;
 mod sign_in;
 #[cfg(feature = "sim")]

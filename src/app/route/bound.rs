@@ -401,12 +401,13 @@ impl BoundSession {
         hub.load().is_behind(now) || hub.gate().limiter().wait(self.bucket_owner, now).is_some()
     }
 
-    /// Returns whether this is a channel of an `App` with a rate of its own, which its client has used up.
-    pub(super) fn exceeds_own_rate(&self, sender: &Self) -> bool {
+    /// Returns the rate that the client has used up, if this is a channel of an `App` with a rate of its own.
+    pub(super) fn exceeded_own_rate(&self, sender: &Self) -> Option<RefusalCause> {
+        if !self.is_channel || self.bucket_owner == sender.bucket_owner {
+            return None;
+        }
         let limiter = self.session.hub().gate().limiter();
-        self.is_channel
-            && self.bucket_owner != sender.bucket_owner
-            && limiter.wait(self.bucket_owner, clock::now()).is_some()
+        limiter.wait(self.bucket_owner, clock::now()).map(|(_, cause)| cause)
     }
 
     /// Waits until the node has capacity and the client's rate limits allow its next message. Returns false if the
@@ -485,6 +486,14 @@ impl BoundHandler for BoundSession {
 
     fn end(&self, close: Close) {
         self.abort(close, None);
+    }
+
+    fn record_displaced(&self, call: &Call) {
+        let Call::Message(message) = call else { return };
+        let topic = Envelope::topic_of(message).and_then(|name| TopicName::parse(name).ok());
+        let subject = topic.map_or_else(|| self.subject(), |topic| self.refused_client_in(&topic));
+        let why = "too many calls of its client wait for a handler";
+        self.record_dropped_fleeting(&subject, RefusalCause::Handler, why);
     }
 
     /// Logs a handler's error, refusal or panic, under the route of the channel that failed or else the session's own.

@@ -25,7 +25,7 @@ use crate::{
         send_push_failure,
     },
     id::{PushKey, TopicName},
-    message::Message,
+    message::{Message, refusal::code},
     proto::{
         Close, Core, Memberships,
         wire::channels::{Envelope, Outcome},
@@ -111,14 +111,46 @@ impl BoundSession {
             }
         };
         match Self::admitted(self.session.directory(), self.id(), &permit) {
-            // A fleeting call that waited for its rate would be stale, and would delay all calls behind it.
-            Some(channel) if is_fleeting && channel.exceeds_own_rate(self) => Some(Ok(())),
+            Some(channel) if is_fleeting => Some(channel.handle_fleeting_call(self, call).await),
             Some(channel) => Some(channel.handle_channel_call(self, call).await),
             None => {
                 let reason = "no route handles pushes to this topic".into();
                 self.refuse_unroutable(&self.refused_client_in(topic), key, reason)
             }
         }
+    }
+
+    /// Passes an ephemeral call from `sender` to this channel's handler, unless it exceeds the channel's rate. Records a
+    /// call that no handler can take, because its client gets no answer.
+    async fn handle_fleeting_call(&self, sender: &Self, call: Call) -> Result<(), Close> {
+        // A call that waited for its rate would be stale, and would delay all calls behind it.
+        if let Some(cause) = self.exceeded_own_rate(sender) {
+            self.record_dropped_fleeting(&self.subject(), cause, "it exceeds its channel's rate");
+            return Ok(());
+        }
+        let result = self.handle_channel_call(sender, call).await;
+        if let Err(close) = &result {
+            let refusal = close.to_refusal();
+            let why = match refusal.code() {
+                Some(code::UNKNOWN_EVENT | code::TOO_LARGE) => refusal.reason(),
+                // The reason may quote the data, which does not belong in the log.
+                Some(code::INVALID_DATA) => "its data is not what its handler takes",
+                _ => return result,
+            };
+            self.record_dropped_fleeting(&self.subject(), RefusalCause::Handler, why);
+        }
+        result
+    }
+
+    /// Records for operators that no handler runs an ephemeral call.
+    pub(super) fn record_dropped_fleeting(
+        &self,
+        subject: &RefusedClient,
+        cause: RefusalCause,
+        why: &str,
+    ) {
+        let denial = Denial::new(cause, format!("ephemeral call dropped: {why}"));
+        let _ = self.session.hub().gate().refusals().refuse(subject, denial); // Nobody waits for it.
     }
 
     /// Asks the gate about a message that is not stored. The gate may reuse a cached decision.
