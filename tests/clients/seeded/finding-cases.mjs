@@ -157,6 +157,20 @@ export const FINDING_A_NODE = {
     }
   },
 
+  async "a page that sends only fleeting messages notices a dead line within 10 s"({ open, clock, cluster, line }) {
+    const { client, heard } = await open();
+    for (const kill of [() => line.killConnections(), () => line.deafen()]) {
+      kill();
+      cluster.publish("/live", `missed ${clock.now}`);
+      const { message } = cluster.log("/live").at(-1);
+      for (let moves = 0; moves < 50; moves += 1) {
+        client.pushFleeting("moved");
+        await clock.pass(200);
+      }
+      assert.ok(heard.includes(message));
+    }
+  },
+
   async "pushes get past a frozen node behind a balancer within 15 s, and stay past it"({ open, clock, line }) {
     const { client, heard } = await open();
     line.setHost("site", "one frozen");

@@ -98,7 +98,8 @@ export class Client {
     this.#postman = postman;
     postman.client = {
       trySend: (text, key, kind) => {
-        if (typeof key === "string") this.#liveness.scheduleTest(TEST_AFTER_MS);
+        // Only a confirmation has no key. That of a fleeting message is null.
+        if (key !== undefined) this.#liveness.scheduleTest(TEST_AFTER_MS);
         return this.#phase.connection?.trySend(text, key, kind) ?? false;
       },
       onHello: (hello, expired) => this.#handleHello(hello, expired),
