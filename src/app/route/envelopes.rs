@@ -120,8 +120,8 @@ impl BoundSession {
         }
     }
 
-    /// Passes an ephemeral call from `sender` to this channel's handler, unless it exceeds the channel's rate. Records a
-    /// call that no handler can take, because its client gets no answer.
+    /// Passes an ephemeral call from `sender` to this channel's handler, unless it exceeds the channel's rate. Records
+    /// a call that no handler can take, because its client gets no answer.
     async fn handle_fleeting_call(&self, sender: &Self, call: Call) -> Result<(), Close> {
         // A call that waited for its rate would be stale, and would delay all calls behind it.
         if let Some(cause) = self.exceeded_own_rate(sender) {
