@@ -123,7 +123,11 @@ export function useChannel(topic, options = {}) {
 export function usePresence(topic) {
   const { scope } = useProvided();
   const [seen, setSeen] = useState(null);
-  const { state, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
+  const { state, error, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
+  // This hook returns no error, so a wrong topic would otherwise go unnoticed.
+  useEffect(() => {
+    if (state === "refused") console.warn(`exosphere: there is no presence of ${topic}: ${error.message}`);
+  }, [state, topic, error]);
   // `push` changes with the topic and the user, so it identifies both.
   return seen?.push === push && !hasEnded(scope) && state !== "refused" && state !== "closed" ? seen.presence : null;
 }

@@ -89,6 +89,11 @@ export class Cluster {
     for (const { link } of this.#sessions.values()) link?.write(frame);
   }
 
+  /** How many sessions have a connection. */
+  get connected() {
+    return [...this.#sessions.values()].filter(({ link }) => link).length;
+  }
+
   /** Joins a user's sessions to a topic, as a handler does. */
   join(user, topic) {
     for (const session of this.#sessions.values()) if (session.user === user) session.topics.add(topic);

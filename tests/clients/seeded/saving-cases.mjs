@@ -157,6 +157,22 @@ export const SAVING = {
     assert.deepEqual([third.heard, (await open(SAVED)).heard], [[], ["missed"]]);
   },
 
+  async "a page that the browser keeps for the Back button disconnects, and misses nothing"({ open, clock, cluster }) {
+    for (const options of [{}, SAVED]) {
+      const page = await open(options);
+      // Chromium leaves the connections of such a page open.
+      page.fire("pagehide", { persisted: true });
+      page.freeze();
+      await clock.pass(1000);
+      assert.equal(cluster.connected, 0);
+      cluster.publish("/live", "meanwhile");
+      page.restore();
+      await clock.pass(5000);
+      assert.deepEqual([page.client.state, page.heard, page.errors], ["connected", ["meanwhile"], []]);
+      page.client.close();
+    }
+  },
+
   async "a page that the Back button restores reads again, or reports a gap"({ open, clock, cluster }) {
     const got = [];
     const reading = { onMessage: (text) => void got.push(text), onGap: ({ topic }) => got.push(`gap in ${topic}`) };

@@ -250,7 +250,7 @@ export class Client {
       online: () => this.#handleOnline(),
       // A node on the same machine can still be reached.
       offline: () => (this.#state === "reconnecting" ? this.#setState("offline") : this.#liveness.scheduleTest(0)),
-      pageshow: ({ persisted }) => (persisted && this.#persistence.storage !== null ? this.#restore() : this.#wake()),
+      pageshow: ({ persisted }) => (persisted ? this.#restore() : this.#wake()),
       pagehide: ({ persisted }) => this.#handlePageHide(persisted),
       visibilitychange: () => (this.#confirm(), globalThis.document?.hidden || this.#wake()),
     });
@@ -276,6 +276,8 @@ export class Client {
    */
   #handlePageHide(mayReturn) {
     this.#confirm();
+    // A browser may leave the connection of a cached page open. Its user would then count as present.
+    if (mayReturn) this.#enter("restoring");
     this.#postman.save();
     // The next page of this tab continues the tab store.
     if (mayReturn) this.#persistence.storage?.release();
