@@ -358,17 +358,24 @@ fn read_part(
             let push = OpenPush { facts, effects, ..OpenPush::new(key, id, message) };
             SnapshotPart::Push { session, push }
         }
-        _ => {
-            let (topic, id, to, cause) = header.read::<(TopicName, _, _, _)>()?;
-            let (message, kept) = read_message_and_array(header, payload, is_text)?;
-            let mut entry = Entry::new(id, topic.clone(), to, message).caused_by(cause);
-            let is_duplicate;
-            (entry.time, entry.age, entry.is_past, is_duplicate) = kept.unwrap_or_default();
-            let keeps_original = true;
-            let entry = Arc::new(if is_duplicate { entry.emptied(keeps_original) } else { entry });
-            SnapshotPart::Message { topic, entry }
-        }
+        _ => read_message_part(header, payload, is_text)?,
     })
+}
+
+/// Decodes the part of a snapshot that holds one message of a topic's log.
+fn read_message_part(
+    header: &mut Header<'_>,
+    payload: Bytes,
+    is_text: bool,
+) -> Result<SnapshotPart, WireError> {
+    let (topic, id, to, cause) = header.read::<(TopicName, _, _, _)>()?;
+    let (message, kept) = read_message_and_array(header, payload, is_text)?;
+    let mut entry = Entry::new(id, topic.clone(), to, message).caused_by(cause);
+    let is_duplicate;
+    (entry.time, entry.age, entry.is_past, is_duplicate) = kept.unwrap_or_default();
+    let keeps_original = true;
+    let entry = Arc::new(if is_duplicate { entry.emptied(keeps_original) } else { entry });
+    Ok(SnapshotPart::Message { topic, entry })
 }
 
 /// The array of a `Passed` part, or of a `LastDropped` part.
