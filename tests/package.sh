@@ -10,9 +10,9 @@ home=$(mktemp -d)
 server=
 trap '[[ -z $server ]] || kill "$server" || true; rm -rf "$home"' EXIT
 
-# Prints the packed README's code in this language.
+# Prints the packed README's first block of code in this language.
 readme() {
-    sed -n '/^```'"$1"'/,/^```$/{/^```/!p}' "$home/exosphere/README.md"
+    sed -n '/^```'"$1"'/,/^```$/{/^```$/q;/^```/!p}' "$home/exosphere/README.md"
 }
 
 cargo publish --package exosphere --dry-run --allow-dirty --target-dir "$target"
