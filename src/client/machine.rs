@@ -78,6 +78,8 @@ pub(super) struct ClientMachine {
     /// True if the node is of a version without channels.
     node_lacks_channels: bool,
     pub(super) inbox: ReceiveQueue,
+    /// How many shared states wait for a change that is on its way.
+    pub(super) waiting_states: usize,
     pub(super) nodes: Nodes,
     pub(super) wait_clock: WaitClock,
     pub(super) heartbeat: Duration,
@@ -180,6 +182,7 @@ impl ClientMachine {
             channels: Channels::default(),
             node_lacks_channels: false,
             inbox: ReceiveQueue::new(config.is_push_only),
+            waiting_states: 0,
             nodes: Nodes::new(config.nodes.clone(), now),
             wait_clock: WaitClock::new(now),
             heartbeat: config.heartbeat,
@@ -526,11 +529,14 @@ impl ClientMachine {
 
     /// Returns whether the client should read from the node.
     ///
-    /// A hello, an acknowledgement or an answer comes behind the messages. An application that waits for one takes no
-    /// event meanwhile, so the client reads ahead.
+    /// A hello, an acknowledgement, an answer or a state's change comes behind the messages. An application that waits
+    /// for one takes no event meanwhile, so the client reads ahead.
     pub(super) fn has_inbox_room(&self) -> bool {
         let awaits_node = || {
-            !self.is_live() || self.outbox.messages().next().is_some() || self.questions.are_open()
+            !self.is_live()
+                || self.outbox.messages().next().is_some()
+                || self.questions.are_open()
+                || self.waiting_states > 0
         };
         !self.inbox.is_full() || !self.inbox.is_overfull() && awaits_node()
     }

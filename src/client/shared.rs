@@ -147,7 +147,7 @@ impl Shared {
     }
 
     /// Wakes the writer, and also the reader: it reads ahead for the answer to what is written.
-    fn wake_connection(&self) {
+    pub(super) fn wake_connection(&self) {
         self.inbox_has_room.notify_one();
         self.transmit.notify_one();
     }
@@ -218,6 +218,12 @@ impl Shared {
         while !self.read(|machine| machine.has_inbox_room()) {
             self.inbox_has_room.notified().await;
         }
+    }
+
+    /// Makes the client read past full listeners for a shared state, until the returned guard is dropped.
+    pub(super) fn read_ahead(&self) -> OnDrop<impl FnOnce()> {
+        self.command(|machine| machine.waiting_states += 1);
+        OnDrop::new(move || self.update_without_waking(|machine, _| machine.waiting_states -= 1))
     }
 
     /// Runs `act` on the machine, and wakes nobody. This is for changes that only the caller waits for.

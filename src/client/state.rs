@@ -423,6 +423,7 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
         report: impl Fn(Revision),
     ) -> SubscribeError {
         let mut loading = pin!(Fuse::terminated());
+        let mut read_ahead = None;
         loop {
             let due = {
                 let mut follower = self.follower.lock();
@@ -433,6 +434,10 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
                 report(follower.revision());
                 follower.poll_timeout().unwrap_or_else(clock::far_off)
             };
+            let awaits_changes = self.follower.lock().awaits_changes();
+            if awaits_changes != read_ahead.is_some() {
+                read_ahead = awaits_changes.then(|| self.channel.shared.read_ahead());
+            }
             let received = tokio::select! {
                 biased;
                 event = subscription.events.recv() => match event {

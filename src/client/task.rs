@@ -462,7 +462,8 @@ impl ClientTask {
             if self.shared.read(|machine| machine.renewal.needs_fetch) {
                 self.shared.fetch_due.notify_one();
             }
-            self.shared.transmit.notify_one();
+            // This may have queued a request about channels, whose answer the reader must reach.
+            self.shared.wake_connection();
         }
     }
 

@@ -47,6 +47,8 @@ mod security;
 mod sim;
 #[cfg(all(feature = "live", feature = "sim"))]
 mod sim_app;
+#[cfg(all(feature = "live", feature = "sim"))]
+mod sim_service;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod sim_socketio;
 mod slow_consumers;

@@ -276,6 +276,13 @@ impl<S: Clone, C> Follower<S, C> {
         self.own_changes.contains_key(&number)
     }
 
+    /// Returns whether an answered change of this client, or an older page, waits for changes from the connection. That
+    /// wait ends when a load begins.
+    pub(super) fn awaits_changes(&self) -> bool {
+        let has_answered_change = self.own_changes.values().any(|(_, version)| version.is_some());
+        matches!(self.load, Load::Due(_)) && (has_answered_change || self.pending_page.is_some())
+    }
+
     /// Returns a value that changes whenever the shown state may have.
     pub(super) fn revision(&self) -> Revision {
         Revision {

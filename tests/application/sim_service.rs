@@ -1,0 +1,122 @@
+//! The Rust client in a long-running service: behind with its events, or while something that it needs is down.
+
+use std::{
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use exosphere::{
+    History,
+    client::{Client, Listener},
+    live::*,
+    sim::Cluster,
+};
+use tokio::time::{sleep, timeout};
+
+const NOISE: Event<usize> = Event::new("noise");
+const ADDED: Event<u32> = Event::new("added");
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Less than a state waits for a missing change.
+const AT_ONCE: Duration = Duration::from_millis(400);
+
+#[derive(Default)]
+struct Database {
+    items: Mutex<Vec<u32>>,
+    is_down: AtomicBool,
+}
+
+type Db = State<Arc<Database>>;
+
+async fn sign_in(State(db): Db, cookies: Cookies) -> Result<Principal> {
+    match cookies.get("user") {
+        Some("banned") => refuse("banned", "Go away."),
+        Some("shaky") if db.is_down.load(Relaxed) => Err("the database is away".into()),
+        name => Ok(Principal::new(name.unwrap_or("ana"))?),
+    }
+}
+
+async fn flood(room: Topic, Data(events): Data<usize>) -> Result {
+    for number in 0..events {
+        room.emit(NOISE, number).await?;
+    }
+    Ok(())
+}
+
+async fn load(State(db): Db) -> Result<Versioned> {
+    if db.is_down.load(Relaxed) {
+        return Err("the database is away".into());
+    }
+    let items = db.items.lock().unwrap().clone();
+    Ok(Versioned::new(items.len() as u64, items))
+}
+
+async fn add(State(db): Db, Data(item): Data<u32>) -> Result<Changed> {
+    let mut items = db.items.lock().unwrap();
+    items.push(item);
+    Ok(Changed::new(items.len() as u64, ADDED, item))
+}
+
+fn start(db: &Arc<Database>) -> Cluster {
+    let room = Channel::new(signed_in).on("flood", flood).history(History::default());
+    let list = Channel::new(signed_in).load(load).on("add", add);
+    let app = App::with_state(Arc::clone(db)).sign_in(sign_in);
+    Cluster::builder(1)
+        .mount(app.channel("/room/{id}", room).channel("/list", list))
+        .start()
+        .unwrap()
+}
+
+/// Returns a listener with so many unread events that the client stops reading.
+async fn full_listener(client: &Client) -> Listener<usize> {
+    let room = client.subscribe("/room/noisy").await.unwrap();
+    let noise = room.on(NOISE);
+    room.call::<()>("flood", 1_500).await.unwrap();
+    sleep(SECOND).await;
+    noise
+}
+
+#[test]
+fn a_full_listener_delays_no_change() {
+    let cluster = start(&Arc::default());
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let list = client.shared_state::<Vec<u32>>("/list").reduce(ADDED, Vec::push).await.unwrap();
+        let mut noise = full_listener(&client).await;
+
+        for item in 0..5_u32 {
+            timeout(AT_ONCE, list.change::<()>("add", item)).await.unwrap().unwrap();
+            assert_eq!(list.current().unwrap().last(), Some(&item));
+        }
+
+        for number in 0..1_500 {
+            assert_eq!(noise.next().await.unwrap().data, number);
+        }
+    });
+}
+
+#[test]
+fn a_full_listener_delays_no_subscription_and_no_history() {
+    let cluster = start(&Arc::default());
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let _noise = full_listener(&client).await;
+
+        // The client sends the second request only after the answer to the first.
+        let both = async {
+            tokio::join!(
+                client.subscribe("/room/1").into_future(),
+                client.shared_state::<Vec<u32>>("/list").into_future(),
+            )
+        };
+        let (room, list) = timeout(2 * SECOND, both).await.unwrap();
+
+        assert!(list.unwrap().current().unwrap().is_empty());
+        let room = room.unwrap();
+        timeout(2 * SECOND, room.history(None, 10)).await.unwrap().unwrap();
+    });
+}
