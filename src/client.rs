@@ -19,6 +19,7 @@
 mod backoff;
 mod channels;
 mod connector;
+mod credentials;
 mod current_user;
 mod duplicates;
 mod errors;

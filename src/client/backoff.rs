@@ -61,6 +61,10 @@ impl ReconnectBackoff {
 /// How much later than the previous credential a new one must expire for its renewal to be scheduled.
 const LATER: Duration = Duration::from_secs(1);
 
+/// For how long after a failed fetch further attempts reuse the previous credential at once. Otherwise each dead node
+/// would cost another wait for the token service.
+const SKIP_FETCH_FOR: Duration = Duration::from_secs(5);
+
 /// Schedules the reconnects that renew a client's credential.
 #[derive(Debug, Default)]
 pub(super) struct Renewal {
@@ -79,6 +83,10 @@ pub(super) struct Renewal {
     pub(super) needs_fetch: bool,
     /// The headers that were fetched for the next attempt to connect.
     pub(super) fetched: HeaderMap,
+    /// True from a node's hello until a node refuses the credential, or the application says that it has another one.
+    pub(super) may_reuse: bool,
+    /// When the fetch for an attempt has last failed, since the last hello.
+    fetch_failed_at: Option<Instant>,
 }
 
 impl Renewal {
@@ -96,6 +104,22 @@ impl Renewal {
         self.renew_at = due.map(|(end, left)| end - dice.shorten(left) / 5);
         let is_same_credential = self.expires_at.is_some() && due.is_none();
         self.needs_fetch &= is_same_credential;
+        self.may_reuse = true;
+        self.fetch_failed_at = None;
+    }
+
+    /// Records that the fetch for an attempt has failed. Returns true for the first failure since the last hello.
+    pub(super) const fn record_failed_fetch(&mut self, now: Instant) -> bool {
+        self.fetch_failed_at.replace(now).is_none()
+    }
+
+    pub(super) fn has_fetch_just_failed(&self, now: Instant) -> bool {
+        self.fetch_failed_at.is_some_and(|at| now < at + SKIP_FETCH_FOR)
+    }
+
+    /// Returns whether the last connection's credential may stand in for one that cannot be fetched.
+    pub(super) fn is_reusable(&self, now: Instant) -> bool {
+        self.fetches_first && self.may_reuse && self.expires_at.is_none_or(|end| now < end)
     }
 
     /// Returns when the client reconnects to present a new credential, if that is scheduled.

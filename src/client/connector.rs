@@ -11,7 +11,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::FutureExt;
 use http_body_util::Full;
 use percent_encoding::percent_decode_str;
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -34,7 +34,13 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{errors::ConnectError, machine::Dial, progress::Metered, shared::Shared};
+use super::{
+    credentials::{Fetch, fetch},
+    errors::ConnectError,
+    machine::Dial,
+    progress::Metered,
+    shared::Shared,
+};
 use crate::{
     base::{dial, pem},
     proto::wire::postman,
@@ -213,7 +219,7 @@ pub(super) enum Value {
     /// A function that returns a fresh value for each request.
     Renewed(Arc<dyn Fn() -> String + Send + Sync>),
     /// A function whose value lasts for a connection, or until a node refuses it.
-    Awaited(Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>),
+    Awaited(Arc<Fetch>),
 }
 
 impl Header {
@@ -223,10 +229,12 @@ impl Header {
             match &self.value {
                 Value::Fixed(value) => Ok(value.clone()),
                 Value::Renewed(value) => Ok(value()),
-                Value::Awaited(value) => match timeout(HEADER_WITHIN, value()).await {
-                    Ok(value) => value.map_err(|error| format!("failed: {error}")),
-                    Err(_) => Err("timed out".to_owned()),
-                },
+                Value::Awaited(value) => {
+                    match timeout(HEADER_WITHIN, fetch(&self.name, &**value)).await {
+                        Ok(value) => value.map_err(|error| format!("failed: {error}")),
+                        Err(_) => Err("timed out".to_owned()),
+                    }
+                }
             }
         });
         let text = asking.catch_unwind().await.unwrap_or_else(|_| Err("panicked".to_owned()));

@@ -385,7 +385,10 @@ impl ClientBuilder {
     /// Sends a header whose value takes time to get, such as a token from another service.
     ///
     /// The client awaits `value` before each connection, and when a request gets 401. If it fails, panics or takes more
-    /// than 30 s, that attempt fails.
+    /// than 2 s, the client reconnects with the previous value.
+    ///
+    /// It does not do that if the previous value has expired or was refused, or after [`Client::renew`] or
+    /// [`Client::forget`]. It then waits up to 30 s, and calls `value` again every 4 s while earlier calls continue.
     ///
     /// To renew a credential that expires, the client keeps its connection until `value` has succeeded.
     pub fn header_with_async<F, Fut, E>(self, name: impl Into<String>, value: F) -> Self

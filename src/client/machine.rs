@@ -339,7 +339,9 @@ impl ClientMachine {
     /// Reconnects with the headers that were fetched for a renewal, unless that renewal is no longer due.
     pub(super) fn handle_fetched(&mut self, credentials: HeaderMap, now: Instant) {
         if self.renewal.needs_fetch && self.is_live() {
+            let may_reuse = self.renewal.may_reuse;
             self.reconnect(now);
+            self.renewal.may_reuse = may_reuse;
             self.renewal.fetched = credentials;
         }
     }
@@ -383,6 +385,7 @@ impl ClientMachine {
     fn reconnect(&mut self, now: Instant) {
         self.renewal.needs_fetch = false;
         self.renewal.fetched.clear(); // They may be another user's.
+        self.renewal.may_reuse = false;
         self.record_abandoned_attempt(now);
         match self.phase {
             Phase::Live { .. } => {

@@ -210,6 +210,7 @@ impl<'a> Requests<'a> {
                 Connector::request(&address, &credentials, protocol_headers, body.clone())?;
             let answer = self.exchange(&address, request, within).await?;
             if answer.status == StatusCode::UNAUTHORIZED && mem::take(&mut may_renew) {
+                self.shared.update_without_waking(|machine, _| machine.renewal.may_reuse = false);
                 let renewed = connector.credentials(&HeaderMap::new()).await?;
                 if mem::replace(&mut credentials, renewed) == credentials {
                     return Ok(answer);
@@ -226,6 +227,11 @@ impl<'a> Requests<'a> {
             } else {
                 if answer.status.is_success() {
                     *accepted.lock() = credentials;
+                    if self.purpose == Purpose::Poll || self.purpose == Purpose::Post {
+                        self.shared.update_without_waking(|machine, _| {
+                            machine.renewal.may_reuse |= machine.is_live();
+                        });
+                    }
                 }
                 return Ok(answer);
             }

@@ -3,7 +3,7 @@
 //! A *question* is a message with which the application on a node asks the client for an answer. A *probe* is a cheap
 //! request that asks whether a node is ready. *Writes* are the pushes and calls of the client's application.
 
-use std::{convert::Infallible, mem, panic::AssertUnwindSafe, sync::Arc};
+use std::{convert::Infallible, panic::AssertUnwindSafe, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{
@@ -23,6 +23,7 @@ use tracing::{Instrument, debug, debug_span, warn};
 
 use super::{
     connector::{Address, Connector, PROBE, Socket, TRACKING_ID},
+    credentials,
     machine::{ClientMachine, Dial, Transmit},
     nodes::{ProbeRace, ProbeResult, Rejection},
     polls::{Polls, TRANSPORT},
@@ -311,9 +312,7 @@ impl ClientTask {
         // Fetching credentials and resolving the host have their own timeouts, so suspend the connect timeout.
         self.shared
             .update_without_waking(|machine, _| machine.count_silence_from(clock::far_off()));
-        let fetched =
-            self.shared.update_without_waking(|machine, _| mem::take(&mut machine.renewal.fetched));
-        let credentials = self.connector.credentials(&fetched).await?;
+        let credentials = credentials::for_attempt(&self.shared, &self.connector).await?;
         self.shared.update_without_waking(|machine, now| {
             if machine.is_connected() && !machine.has_outdated_credentials {
                 machine.current_user.handle_credentials(&credentials);

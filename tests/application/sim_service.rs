@@ -1,16 +1,17 @@
 //! The Rust client in a long-running service: behind with its events, or while something that it needs is down.
 
 use std::{
+    future::pending,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use exosphere::{
     History,
-    client::{Client, Listener},
+    client::{Client, ClientBuilder, Listener},
     live::*,
     sim::Cluster,
 };
@@ -71,6 +72,34 @@ fn start(db: &Arc<Database>) -> Cluster {
         .unwrap()
 }
 
+/// What the token service does with one request.
+#[derive(Clone, Copy)]
+enum Fetch {
+    Returns(&'static str),
+    Takes(Duration),
+    Fails,
+    Hangs,
+}
+
+/// Returns a builder whose token service follows `script`, and then repeats the last step.
+fn with_tokens(cluster: &Cluster, script: Vec<Fetch>) -> ClientBuilder {
+    let requests = AtomicUsize::new(0);
+    cluster.connect(0, "/live").header_with_async("Cookie", move || {
+        let step = script[requests.fetch_add(1, Relaxed).min(script.len() - 1)];
+        async move {
+            match step {
+                Fetch::Returns(user) => Ok(format!("user={user}")),
+                Fetch::Takes(time) => {
+                    sleep(time).await;
+                    Ok("user=ana".to_owned())
+                }
+                Fetch::Fails => Err("the token service is away"),
+                Fetch::Hangs => pending().await,
+            }
+        }
+    })
+}
+
 /// Returns a listener with so many unread events that the client stops reading.
 async fn full_listener(client: &Client) -> Listener<usize> {
     let room = client.subscribe("/room/noisy").await.unwrap();
@@ -118,5 +147,51 @@ fn a_full_listener_delays_no_subscription_and_no_history() {
         assert!(list.unwrap().current().unwrap().is_empty());
         let room = room.unwrap();
         timeout(2 * SECOND, room.history(None, 10)).await.unwrap().unwrap();
+    });
+}
+
+#[test]
+fn a_client_reconnects_with_its_previous_token_while_the_token_service_is_down() {
+    for outage in [Fetch::Fails, Fetch::Hangs] {
+        let cluster = start(&Arc::default());
+        cluster.run(async {
+            let client = with_tokens(&cluster, vec![Fetch::Returns("bob"), outage]).await.unwrap();
+            let room = client.subscribe("/room/1").await.unwrap();
+            let user = client.user();
+            sleep(2 * SECOND).await;
+
+            cluster.crash(0);
+            sleep(3 * SECOND).await;
+
+            assert_eq!(client.state(), exosphere::client::ConnectionState::Connected);
+            room.call::<()>("flood", 0).await.unwrap();
+            assert_eq!(client.user(), user);
+        });
+    }
+}
+
+#[test]
+fn after_a_renewal_a_hanging_fetch_is_repeated_and_the_previous_token_is_not_used() {
+    for renew in [Client::renew, Client::forget] {
+        let cluster = start(&Arc::default());
+        cluster.run(async {
+            let script = vec![Fetch::Returns("ana"), Fetch::Hangs, Fetch::Returns("bob")];
+            let client = with_tokens(&cluster, script).await.unwrap();
+            let ana = client.user();
+
+            renew(&client);
+            timeout(8 * SECOND, client.connected()).await.unwrap().unwrap();
+
+            assert_ne!(client.user(), ana);
+        });
+    }
+}
+
+#[test]
+fn a_slow_fetch_outlasts_its_repetitions() {
+    let cluster = start(&Arc::default());
+    cluster.run(async {
+        let builder = with_tokens(&cluster, vec![Fetch::Takes(13 * SECOND), Fetch::Fails]);
+        let _client = timeout(14 * SECOND, builder.connect()).await.unwrap().unwrap();
     });
 }

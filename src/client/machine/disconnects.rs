@@ -133,6 +133,7 @@ impl ClientMachine {
     /// Records that a node has refused the credentials, and emits `Event::Refused` once until the next connection.
     fn handle_refused(&mut self, status: u16) {
         self.current_user.handle_refusal();
+        self.renewal.may_reuse = false;
         self.refusal = Some((status, self.last_loss_reason.clone()));
         // Before there is a session, `connect` reports the refusal instead.
         if self.session.is_some() && !self.are_credentials_refused {
