@@ -25,6 +25,7 @@ use tokio::{
     sync::{Notify, mpsc, watch},
     time::sleep_until,
 };
+use tracing::warn;
 
 pub use self::named::{Committed, Follow, LiveState};
 use self::{
@@ -43,7 +44,7 @@ use super::{
 };
 use crate::{
     base::{OnDrop, clock},
-    message::{AnswerError, Message},
+    message::{AnswerError, Message, Refusal},
     proto::wire::rows::{Rows, WINDOW_ROWS},
 };
 
@@ -471,11 +472,26 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     /// Loads the state or an older page. The error ends the state.
     async fn fetch(&self, request: Request) -> Result<ReceivedChange<S, C>, SubscribeError> {
         if !request.rows.is_page() {
-            return load(&self.channel, request, Duration::MAX).await.map(ReceivedChange::Loaded);
+            let on_failure = |error| self.handle_failed_reload(error);
+            let loaded = load(&self.channel, request, Duration::MAX, on_failure).await;
+            return loaded.map(ReceivedChange::Loaded);
         }
-        let page = load(&self.channel, request, PAGE_WITHIN).await;
+        let page = load(&self.channel, request, PAGE_WITHIN, drop).await;
         *self.page_error.lock() = page.as_ref().err().cloned();
         Ok(page.map_or(ReceivedChange::NoPage, ReceivedChange::Loaded))
+    }
+
+    /// Offers the error to the application, and warns once until a load succeeds.
+    fn handle_failed_reload(&self, error: Refusal) {
+        if self.follower.lock().load_error().is_none() {
+            warn!(
+                topic = self.channel.name,
+                reason = error.reason(),
+                "cannot reload a shared state, retrying"
+            );
+        }
+        self.follower.lock().handle_load_error(Some(error));
+        self.wake_task.notify_one();
     }
 }
 
@@ -531,7 +547,7 @@ impl ChannelSubscription {
                 return Err(SubscribeError::TimedOut);
             }
             let subscription = Self::open(shared, topic).await?;
-            let loaded = load(&subscription.channel, request, 2 * ANSWER_WITHIN).await;
+            let loaded = load(&subscription.channel, request, 2 * ANSWER_WITHIN, drop).await;
             if shared.read(|machine| machine.current_user.changes()) == subscription.user {
                 return Ok((subscription, loaded?));
             }

@@ -195,3 +195,29 @@ fn a_slow_fetch_outlasts_its_repetitions() {
         let _client = timeout(14 * SECOND, builder.connect()).await.unwrap().unwrap();
     });
 }
+
+#[test]
+fn a_state_offers_the_error_of_its_reloads_until_one_succeeds() {
+    let db = Arc::<Database>::default();
+    let cluster = start(&db);
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let mut list = client.shared_state::<Vec<u32>>("/list").await.unwrap();
+        let writer = cluster.connect(0, "/live").await.unwrap();
+        let channel = writer.subscribe("/list").await.unwrap();
+
+        db.is_down.store(true, Relaxed);
+        channel.call::<serde_json::Value>("add", 7).await.unwrap();
+        while list.load_error().is_none() {
+            list.changed().await.unwrap();
+        }
+        assert!(list.load_error().unwrap().is_temporary());
+        assert!(list.current().unwrap().is_empty());
+
+        db.is_down.store(false, Relaxed);
+        while list.load_error().is_some() {
+            list.changed().await.unwrap();
+        }
+        assert_eq!(list.current().unwrap(), [7]);
+    });
+}

@@ -15,7 +15,10 @@ use std::{
 };
 
 use super::{version_reuse::VersionReuseDetector, window::Window};
-use crate::proto::wire::rows::{Rows, WINDOW_ROWS};
+use crate::{
+    message::Refusal,
+    proto::wire::rows::{Rows, WINDOW_ROWS},
+};
 
 /// How long a change waits for answers. A load waits as long as they may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
@@ -49,6 +52,8 @@ pub(super) struct Follower<S, C> {
     own_changes: BTreeMap<u64, (C, Option<u64>)>,
     own_change_count: u64,
     load: Load,
+    /// Why the running load keeps failing.
+    load_error: Option<Refusal>,
     /// Why the state may be outdated. Reset when the next load begins.
     staleness: Staleness,
     /// How long this client waits for a missing change.
@@ -71,7 +76,7 @@ pub(super) enum ReceivedChange<S, C> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Revision {
     version: u64,
-    /// How often the client has made a change, accepted a load or resized the window.
+    /// How often the client has made a change, accepted a load or resized the window, or the load error has changed.
     edits: u64,
     /// How many of the client's own changes are shown on top of the confirmed state.
     unconfirmed: usize,
@@ -144,6 +149,7 @@ impl<S: Clone, C> Follower<S, C> {
             own_changes: BTreeMap::new(),
             own_change_count: 0,
             load: Load::NotNeeded,
+            load_error: None,
             staleness: Staleness::None,
             missing_change_timeout,
         }
@@ -187,6 +193,14 @@ impl<S: Clone, C> Follower<S, C> {
         };
         self.queue.push_back((received, now + wait, self.own_change_count));
         self.handle_timeout(now);
+    }
+
+    /// Records why the running load keeps failing, or with `None` that it has succeeded.
+    pub(super) fn handle_load_error(&mut self, error: Option<Refusal>) {
+        if self.load_error != error {
+            self.load_error = error;
+            self.edits += 1;
+        }
     }
 
     /// Applies the queued changes and loads that need not wait any longer, drops this client's confirmed changes, and
@@ -262,6 +276,10 @@ impl<S: Clone, C> Follower<S, C> {
         self.queue.front().map(|(_, at, _)| *at).into_iter().chain(load).min()
     }
 
+    pub(super) const fn load_error(&self) -> Option<&Refusal> {
+        self.load_error.as_ref()
+    }
+
     /// Returns the confirmed state with the client's own changes.
     pub(super) fn shown(&self) -> S {
         let mut state = self.confirmed.clone();
@@ -329,6 +347,7 @@ impl<S: Clone, C> Follower<S, C> {
             }
             (ReceivedChange::Loaded(loaded), Load::Running(pending)) => {
                 self.load = Load::NotNeeded;
+                self.handle_load_error(None);
                 if !pending.request.rows.is_page() {
                     self.accept_state(loaded, pending);
                 } else if loaded.version < self.version {

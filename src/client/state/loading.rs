@@ -1,6 +1,6 @@
 //! Loads a state, or an older page of a list.
 
-use std::time::Duration;
+use std::{io, mem, time::Duration};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -15,6 +15,7 @@ use super::{
 use crate::{
     base::clock,
     client::{errors::SubscribeError, requests::HttpReader, subscribing::Channel},
+    message::{Refusal, refusal::code},
     proto::{
         Backoff,
         wire::{
@@ -29,10 +30,13 @@ const BACKOFF: Backoff = Backoff::from_millis(125, 5_000);
 
 /// Loads a state's version over HTTP, and the state too unless its version is `known`. Retries until a node answers or
 /// refuses, or until no data has arrived for `within`.
+///
+/// Passes each failure but the first to `on_failure`. A single one is normal when the client changes nodes.
 pub(super) async fn load<S: DeserializeOwned>(
     channel: &Channel,
     Request { known, rows }: Request,
     within: Duration,
+    on_failure: impl Fn(Refusal),
 ) -> Result<Loaded<S>, SubscribeError> {
     let known = known.map_or_else(|| "none".to_owned(), |version| version.to_string());
     let own = [
@@ -45,6 +49,7 @@ pub(super) async fn load<S: DeserializeOwned>(
     let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
     let mut reader = HttpReader::new(&channel.shared);
     let mut failure = None;
+    let mut has_failed = false;
     for pause in BACKOFF.pauses() {
         if channel.shared.read(|machine| machine.is_ended()) {
             break;
@@ -53,28 +58,48 @@ pub(super) async fn load<S: DeserializeOwned>(
             return Err(failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied));
         }
         let mut wait = pause;
-        if let Ok(answer) = reader.get(&own, ANSWER_WITHIN.min(left(&reader))).await {
-            let json: Value = serde_json::from_str(&answer.body).unwrap_or_default();
-            if let Some(version) = json["version"].as_u64().filter(|_| answer.status.is_success()) {
-                if rows.is_page() && !json["cursor"].is_string() {
-                    return Err(refused("on this node, the state is no list"));
+        let answer = reader.get(&own, ANSWER_WITHIN.min(left(&reader))).await;
+        let cause = match answer {
+            Ok(answer) => {
+                let json: Value = serde_json::from_str(&answer.body).unwrap_or_default();
+                if let Some(version) =
+                    json["version"].as_u64().filter(|_| answer.status.is_success())
+                {
+                    if rows.is_page() && !json["cursor"].is_string() {
+                        return Err(refused("on this node, the state is no list"));
+                    }
+                    let invalid = |error| refused(&format!("the state has another type: {error}"));
+                    let state =
+                        json.get("state").map(S::deserialize).transpose().map_err(invalid)?;
+                    return Ok(Loaded { version, state, start: json["start"].as_i64() });
                 }
-                let invalid = |error| refused(&format!("the state has another type: {error}"));
-                let state = json.get("state").map(S::deserialize).transpose().map_err(invalid)?;
-                return Ok(Loaded { version, state, start: json["start"].as_i64() });
+                failure = answer.refusal.as_deref().cloned();
+                if answer.status == 403 && answer.is_from_node {
+                    return Err(
+                        failure.map_or_else(|| refused(answer.reason()), SubscribeError::Denied)
+                    );
+                }
+                debug!(topic = channel.name, status = %answer.status, reason = answer.reason(), "loading a state failed");
+                wait = wait.max(answer.retry_after.unwrap_or_default());
+                Some(failure.clone().unwrap_or_else(|| unavailable(answer.status.to_string())))
             }
-            failure = answer.refusal.as_deref().cloned();
-            if answer.status == 403 && answer.is_from_node {
-                return Err(
-                    failure.map_or_else(|| refused(answer.reason()), SubscribeError::Denied)
-                );
-            }
-            debug!(topic = channel.name, status = %answer.status, reason = answer.reason(), "loading a state failed");
-            wait = wait.max(answer.retry_after.unwrap_or_default());
+            // The client's own state shows that it is offline.
+            Err(error) if error.kind() == io::ErrorKind::NotConnected => None,
+            Err(error) => Some(unavailable(error.to_string())),
+        };
+        if let Some(cause) = cause
+            && mem::replace(&mut has_failed, true)
+        {
+            on_failure(cause);
         }
         sleep(with_jitter(wait).min(left(&reader))).await;
     }
     Err(SubscribeError::Ended)
+}
+
+/// Describes a failed load for which no node has given a code.
+fn unavailable(reason: String) -> Refusal {
+    Refusal::temporary(reason).with_code(code::UNAVAILABLE)
 }
 
 /// Returns a random duration from `time` to twice that, so that clients do not act together.

@@ -15,7 +15,7 @@ use crate::{
         shared::{InNewSession, Shared},
         subscribing::{Listener, Presence},
     },
-    message::{JsonError, Message, event::Event},
+    message::{JsonError, Message, Refusal, event::Event},
 };
 
 /// How long a committed change waits for the copy to show it. The copy may be unable to load.
@@ -152,7 +152,7 @@ pub struct Committed<A> {
 pub struct LiveState<S>(SharedState<S, NamedChange>);
 
 impl<S: Clone> LiveState<S> {
-    /// Waits until the state may differ from what it was when this last returned.
+    /// Waits until the state or its [load error](Self::load_error) may differ from what it was when this last returned.
     ///
     /// # Errors
     ///
@@ -182,6 +182,12 @@ impl<S: Clone> LiveState<S> {
     /// Returns the latest version, and the state that the database had then.
     pub fn confirmed(&self) -> (u64, S) {
         self.0.confirmed()
+    }
+
+    /// Returns why the client keeps failing to load the state again. Meanwhile the copy may be stale, and the client
+    /// keeps trying. [`changed`](Self::changed) returns when the error appears, and when it clears.
+    pub fn load_error(&self) -> Option<Refusal> {
+        self.0.inner.follower.lock().load_error().cloned()
     }
 
     /// Calls a handler that returns `Changed`, and returns the new version and the answer. If `name` has a reducer, the
