@@ -181,6 +181,11 @@ impl Address {
         ("X-Exosphere-Cluster", Some(self.host().to_owned()))
     }
 
+    /// Returns the path without the query, which may hold a token.
+    pub(super) fn path(&self) -> &str {
+        self.uri.path()
+    }
+
     /// Returns the host, and the port if the URL has one.
     fn host(&self) -> &str {
         self.uri.authority().map_or("", |authority| authority.as_str())

@@ -93,6 +93,7 @@ impl Client {
             is_push_only: false,
             only_polls: false,
             discovers_nodes: true,
+            retries_first_connection: false,
             reports_handler_failures: false,
             dialer: None,
             headers: Vec::new(),
@@ -290,6 +291,7 @@ pub struct ClientBuilder {
     is_push_only: bool,
     only_polls: bool,
     discovers_nodes: bool,
+    retries_first_connection: bool,
     reports_handler_failures: bool,
     dialer: Option<Dialer>,
     headers: Vec<Header>,
@@ -352,6 +354,15 @@ impl ClientBuilder {
     /// headers there too.
     pub const fn without_discovery(mut self) -> Self {
         self.discovers_nodes = false;
+        self
+    }
+
+    /// Makes [`connect`](Self::connect) keep trying while no node can be reached, or while the sign-in or a header's
+    /// function fails. It warns once. A refusal or a wrong path still ends it.
+    ///
+    /// By default, each URL is tried once. With this, there is no time limit: for one, drop the future.
+    pub const fn retry_first_connection(mut self) -> Self {
+        self.retries_first_connection = true;
         self
     }
 
@@ -433,7 +444,8 @@ impl ClientBuilder {
     /// Connects to the first node that answers, and begins a session there.
     ///
     /// Each node is tried once, until it is silent for 3 s, or for 1.5 s while another one is ready. After that has
-    /// succeeded, the client reconnects by itself, however long that takes.
+    /// succeeded, the client reconnects by itself, however long that takes. To wait through an outage at the start too,
+    /// set [`retry_first_connection`](Self::retry_first_connection).
     ///
     /// # Errors
     ///
@@ -441,6 +453,7 @@ impl ClientBuilder {
     ///   [`ConnectError::NoCertificates`]: trying again does not help.
     /// - [`ConnectError::Denied`]: the sign-in of an `App` has refused the client, or has failed.
     /// - [`ConnectError::Refused`]: a node answered with 401 or 403, and none accepted the client.
+    /// - [`ConnectError::NotFound`]: nothing is mounted at the path of the URLs.
     /// - [`ConnectError::Unreachable`]: all nodes failed for other reasons. Trying again may help.
     ///
     /// # Cancel safety
@@ -472,11 +485,13 @@ impl ClientBuilder {
         let client = Client { shared: Arc::clone(&shared), ended };
         let connector = Arc::new(connector);
         ClientTask { shared: Arc::clone(&shared), connector }.spawn(self.answering, task);
-        let reached = |machine: &ClientMachine| match machine.session() {
-            Some(_) => Some(Ok(())),
-            None => machine.outcome(),
-        };
-        shared.until(reached).await.map(|()| client)
+        let mut outcome = shared.until(connection::first_outcome).await;
+        if self.retries_first_connection
+            && let Err(error) = outcome
+        {
+            outcome = connection::keep_trying(&shared, error).await;
+        }
+        outcome.map(|()| client)
     }
 }
 

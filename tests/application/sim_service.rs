@@ -11,7 +11,7 @@ use std::{
 
 use exosphere::{
     History,
-    client::{Client, ClientBuilder, Listener},
+    client::{Client, ClientBuilder, ConnectError, ConnectionState, Listener},
     live::*,
     sim::Cluster,
 };
@@ -163,7 +163,7 @@ fn a_client_reconnects_with_its_previous_token_while_the_token_service_is_down()
             cluster.crash(0);
             sleep(3 * SECOND).await;
 
-            assert_eq!(client.state(), exosphere::client::ConnectionState::Connected);
+            assert_eq!(client.state(), ConnectionState::Connected);
             room.call::<()>("flood", 0).await.unwrap();
             assert_eq!(client.user(), user);
         });
@@ -219,5 +219,44 @@ fn a_state_offers_the_error_of_its_reloads_until_one_succeeds() {
             list.changed().await.unwrap();
         }
         assert_eq!(list.current().unwrap(), [7]);
+    });
+}
+
+#[test]
+fn a_wrong_path_is_named_and_not_retried() {
+    let cluster = start(&Arc::default());
+    cluster.run(async {
+        let builder = cluster.connect(0, "/lvie?token=secret");
+        for builder in [builder.clone(), builder.retry_first_connection()] {
+            let error = builder.await.unwrap_err();
+
+            assert!(
+                matches!(&error, ConnectError::NotFound { path, .. } if path == "/lvie"),
+                "{error}"
+            );
+            assert!(error.to_string().starts_with("no App is at the path"), "{error}");
+        }
+    });
+}
+
+#[test]
+fn a_first_connection_can_outlast_temporary_failures_but_no_refusal() {
+    let db = Arc::<Database>::default();
+    let cluster = start(&db);
+    cluster.run(async {
+        db.is_down.store(true, Relaxed);
+        let mut script = vec![Fetch::Fails; 5];
+        script.push(Fetch::Returns("shaky"));
+        let connecting = with_tokens(&cluster, script).retry_first_connection().connect();
+        let (client, ()) = tokio::join!(connecting, async {
+            sleep(20 * SECOND).await;
+            db.is_down.store(false, Relaxed);
+        });
+        assert_eq!(client.unwrap().state(), ConnectionState::Connected);
+
+        let mut script = vec![Fetch::Fails; 5];
+        script.push(Fetch::Returns("banned"));
+        let error = with_tokens(&cluster, script).retry_first_connection().await.unwrap_err();
+        assert_eq!(error.code(), Some("banned"));
     });
 }

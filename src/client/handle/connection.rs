@@ -1,7 +1,9 @@
 //! The calls with which an application watches its connection, and changes its user.
 
+use tracing::warn;
+
 use super::Client;
-use crate::client::{errors::ConnectError, machine::ClientMachine};
+use crate::client::{errors::ConnectError, machine::ClientMachine, shared::Shared};
 
 impl Client {
     /// Connects again at once, with new values for the headers of [`header_with`](super::ClientBuilder::header_with).
@@ -80,4 +82,26 @@ pub enum ConnectionState {
     Unauthorized,
     /// The session has ended for good.
     Closed,
+}
+
+/// Returns `Ok` once the client has had a connection, or the error once all nodes have failed. `None` until then.
+pub(super) fn first_outcome(machine: &ClientMachine) -> Option<Result<(), ConnectError>> {
+    match machine.session() {
+        Some(_) => Some(Ok(())),
+        None => machine.outcome(),
+    }
+}
+
+/// Waits for the first connection after `error`, for as long as the failures are temporary.
+pub(super) async fn keep_trying(shared: &Shared, error: ConnectError) -> Result<(), ConnectError> {
+    if !error.is_temporary() {
+        return Err(error);
+    }
+    warn!(%error, "cannot connect, retrying");
+    let final_outcome = |machine: &ClientMachine| {
+        let outcome = first_outcome(machine)?;
+        let is_temporary = outcome.as_ref().is_err_and(ConnectError::is_temporary);
+        (!is_temporary || machine.is_ended()).then_some(outcome)
+    };
+    shared.until(final_outcome).await
 }

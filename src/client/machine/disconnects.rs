@@ -10,7 +10,7 @@ use super::{ClientMachine, Phase};
 use crate::{
     client::{
         connector::Address,
-        errors::SESSION_ENDED,
+        errors::{ConnectError, SESSION_ENDED},
         inbox::Event,
         nodes::{ProbeResult, Rejection},
     },
@@ -92,6 +92,11 @@ impl ClientMachine {
         if rejection.is_about_credentials() && !self.nodes.is_current_node_unverified() {
             self.handle_refused(rejection.status);
         }
+        // After a first connection, the path is known to be right.
+        if rejection.status == 404 && self.session.is_none() {
+            let path = self.nodes.current().path().to_owned();
+            self.not_found = Some(ConnectError::NotFound { path, status: rejection.status });
+        }
         let until = if self.is_live() {
             let was_stable = self.is_live_for(Self::STABLE_AFTER, now);
             self.nodes.handle_loss(was_stable, rejection, &mut self.dice, now)
@@ -134,6 +139,7 @@ impl ClientMachine {
     fn handle_refused(&mut self, status: u16) {
         self.current_user.handle_refusal();
         self.renewal.may_reuse = false;
+        self.denial.take_if(|denial| denial.is_temporary()); // It must not hide this refusal.
         self.refusal = Some((status, self.last_loss_reason.clone()));
         // Before there is a session, `connect` reports the refusal instead.
         if self.session.is_some() && !self.are_credentials_refused {
