@@ -260,3 +260,18 @@ fn a_first_connection_can_outlast_temporary_failures_but_no_refusal() {
         assert_eq!(error.code(), Some("banned"));
     });
 }
+
+#[test]
+fn the_refusal_of_one_channel_too_many_says_to_unsubscribe() {
+    let cluster = start(&Arc::default());
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        for id in 0..126 {
+            client.subscribe(format!("/room/{id}")).await.unwrap();
+        }
+
+        let error = client.subscribe("/room/last").await.unwrap_err().to_string();
+
+        assert!(error.ends_with("unsubscribe from a channel first"), "{error}");
+    });
+}

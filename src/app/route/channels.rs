@@ -380,7 +380,14 @@ fn join(
             core.replica().further_topics(session).len() + 2 < SessionState::MAX_TOPICS;
         let again = matches!(error, JoinError::NoRoom | JoinError::ShuttingDown)
             || error == JoinError::TooManyTopics && has_room_soon;
-        return Err(Box::new(Outcome { again, ..*refusal(&error.to_string()) }));
+        let reason = match error {
+            JoinError::TooManyTopics => format!(
+                "the session is in {} topics, which is the limit: unsubscribe from a channel first",
+                SessionState::MAX_TOPICS
+            ),
+            error => error.to_string(),
+        };
+        return Err(Box::new(Outcome { again, ..*refusal(&reason) }));
     }
     if let Some(gap) = gap {
         Memberships::of(core, session).begin_with(gap);
