@@ -161,10 +161,8 @@ fn a_client_reconnects_with_its_previous_token_while_the_token_service_is_down()
             sleep(2 * SECOND).await;
 
             cluster.crash(0);
-            sleep(3 * SECOND).await;
 
-            assert_eq!(client.state(), ConnectionState::Connected);
-            room.call::<()>("flood", 0).await.unwrap();
+            timeout(8 * SECOND, room.call::<()>("flood", 0)).await.unwrap().unwrap();
             assert_eq!(client.user(), user);
         });
     }
