@@ -75,6 +75,8 @@ pub use explain::{
 pub use limits::{CoreLimits, Refused};
 #[cfg(any(feature = "client", feature = "nats", feature = "redis"))]
 pub(crate) use log::published_keys::TWINS_WITHIN;
+#[cfg(feature = "socketio")]
+pub(crate) use log::version::HighestVersion;
 pub use log::{
     closure::{Closure, Closures},
     entry::Entry,

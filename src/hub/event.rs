@@ -45,7 +45,8 @@ pub(crate) struct Payload {
 impl Payload {
     /// Returns the arguments between the brackets of the array.
     fn inner(&self) -> &str {
-        let inner = self.json.strip_prefix('[').and_then(|json| json.strip_suffix(']'));
+        let inner =
+            self.json.trim_ascii().strip_prefix('[').and_then(|json| json.strip_suffix(']'));
         inner.unwrap_or_default().trim()
     }
 
@@ -73,7 +74,6 @@ impl Payload {
     pub(crate) fn of_answer(message: &Message, is_event: bool) -> Self {
         let arguments = || {
             let (json, attachments) = split_attachments(message.as_text()?)?;
-            serde_json::from_str::<Vec<&RawValue>>(json).ok()?;
             Some(Self { json: json.to_owned(), attachments })
         };
         let as_single_argument = || {
@@ -156,13 +156,10 @@ impl<'a> DecodedEvent<'a> {
     ///
     /// The result's JSON lacks the closing bracket of its array.
     fn read_event(text: &'a str) -> Option<Self> {
-        if !text.starts_with("[\"") {
-            return None;
-        }
         let (json, attachments) = split_attachments(text)?;
         let parts: Vec<&RawValue> = serde_json::from_str(json).ok()?;
         let name: Cow<'_, str> = serde_json::from_str(parts.first()?.get()).ok()?;
-        let json = json.trim_end().strip_suffix(']')?.into();
+        let json = json.strip_suffix(']')?.into();
         (!is_reserved(&name)).then_some(Self { json, attachments })
     }
 
@@ -174,12 +171,26 @@ impl<'a> DecodedEvent<'a> {
     }
 }
 
-/// Splits a text into its first line and the base64-decoded attachments on the other lines.
+/// Splits a text into the JSON array with which it begins, and the base64-decoded attachments on the lines after it.
+///
+/// The array may span several lines, and is returned without the white space around it.
 fn split_attachments(text: &str) -> Option<(&str, Vec<Bytes>)> {
-    let mut lines = text.split('\n');
-    let first = lines.next()?;
+    if !text.trim_ascii_start().starts_with('[') {
+        return None;
+    }
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
+    let json = values.next()?.ok()?.get();
+    let rest = &text[values.byte_offset()..];
+    // A blank line is an empty attachment only if the array has a place for one.
+    if rest.is_empty() || (rest.trim_ascii().is_empty() && !json.contains("\"_placeholder\"")) {
+        return Some((json, Vec::new()));
+    }
+    let mut lines = rest.split('\n').map(str::trim_ascii);
+    if !lines.next()?.is_empty() {
+        return None;
+    }
     let attachments = lines.map(|line| STANDARD.decode(line).map(Bytes::from));
-    Some((first, attachments.collect::<Result<_, _>>().ok()?))
+    Some((json, attachments.collect::<Result<_, _>>().ok()?))
 }
 
 /// Splits an array into its first element, which must be a string or a number, and the array of the others.
@@ -317,6 +328,39 @@ mod tests {
             let read = DecodedEvent::read(&message, true).into_event().unwrap();
             assert_eq!((&*read.name, read.payload), (event, payload));
         }
+    }
+
+    #[test]
+    fn white_space_in_and_around_an_event_does_not_change_it() {
+        for text in [
+            "[\"status\",{\n  \"a\": 1\n}]",
+            "[\"status\",{\r\n\"a\":1}]",
+            "[\n  \"status\",\n  {\"a\": 1}\n]",
+            " \t[\"status\",{\"a\":1}]\r\n",
+            "[\"status\",{\"a\":1}]\n\n",
+        ] {
+            let message = Message::text(text);
+            let read = DecodedEvent::read(&message, true).into_event().unwrap();
+            assert_eq!(read.name, "status", "{text:?}");
+            let arguments: serde_json::Value = read.payload.json.parse().unwrap();
+            assert_eq!(arguments, serde_json::json!([{ "a": 1 }]), "{text:?}");
+            assert!(read.payload.attachments.is_empty(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn arguments_with_line_breaks_keep_their_attachments() {
+        let json = format!("[7,\r\n{PLACEHOLDER}]");
+        for file in [payload(&json, &[b"\x00\n"]), payload(&json, &[b""])] {
+            assert_eq!(Payload::of_answer(&file.to_answer(), true), file);
+            let message = file.to_message("file");
+            assert_eq!(DecodedEvent::read(&message, true).into_event().unwrap().payload, file);
+        }
+    }
+
+    #[test]
+    fn arguments_that_end_in_a_line_break_are_passed_on() {
+        assert_eq!(payload("[1]\n", &[]).to_array("a"), "[\"a\",1]");
     }
 
     #[test]

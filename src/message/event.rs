@@ -165,7 +165,7 @@ impl<'a> Named<'a> {
         let change = || serde_json::from_slice::<Change<Self>>(message.as_bytes()).ok();
         Self::parse(message).or_else(|| {
             // Serde would also read the fields of a change from an array.
-            let is_object = message.as_bytes().starts_with(b"{");
+            let is_object = message.as_bytes().trim_ascii_start().starts_with(b"{");
             Some(change().filter(|_| is_object)?.change)
         })
     }
@@ -241,6 +241,7 @@ mod tests {
         assert_eq!(read(r#"["ping"]"#).unwrap(), "ping null");
         assert_eq!(read(r#" [ "s\u0061y" , [1,2], "later"]"#).unwrap(), "say [1,2]");
         assert_eq!(read(r#"{"version":7,"change":["sold",3]}"#).unwrap(), "sold 3");
+        assert_eq!(read("\n{\n\"version\": 7,\n\"change\": [\"sold\",3]}\n").unwrap(), "sold 3");
     }
 
     #[test]

@@ -8,15 +8,21 @@ impl HighestVersion {
     /// Updates the highest version from a message that begins with `{"version": N`. If the message is
     /// `{"version": N, "reset": true}`, N replaces the version even if it is lower. Other messages are ignored.
     ///
-    /// Spaces and colons are skipped. Only 48 further bytes are read, because every message of every topic comes here.
+    /// White space and colons are skipped. Only 48 further bytes are read, because every message of every topic comes here.
     pub(super) fn note(&mut self, message: &[u8]) {
-        let Some(rest) = message.strip_prefix(br#"{"version""#) else { return };
-        let mut bytes = rest.iter().take(48).filter(|byte| !b" :".contains(byte)).peekable();
+        let Some(rest) = Self::after_field_name(message) else { return };
+        let mut bytes = rest.iter().filter(|byte| !b" \t\r\n:".contains(byte)).take(48).peekable();
         let mut version = 0_u64;
         while let Some(digit) = bytes.next_if(|byte| byte.is_ascii_digit()) {
             version = version.saturating_mul(10).saturating_add(u64::from(digit - b'0'));
         }
         self.0 = if bytes.eq(br#","reset"true}"#) { version } else { self.0.max(version) };
+    }
+
+    /// Returns what follows the name `"version"`, if the message is a JSON object that begins with this field.
+    pub(crate) fn after_field_name(message: &[u8]) -> Option<&[u8]> {
+        let fields = message.trim_ascii_start().strip_prefix(b"{")?;
+        fields.trim_ascii_start().strip_prefix(br#""version""#)
     }
 }
 
@@ -33,6 +39,8 @@ mod tests {
             (r#"{"version" : 9}"#, 9),
             (r#"{"version":"10"}"#, 9),
             (r#"{"version": 2, "reset": true}"#, 2),
+            ("{\n  \"version\": 5,\n  \"change\": 1\n}", 5),
+            (" {\r\n\t\"version\": 1,\r\n\t\"reset\": true\r\n}\r\n", 1),
         ] {
             highest.note(message.as_bytes());
             assert_eq!(highest.0, expected, "{message}");

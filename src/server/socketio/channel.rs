@@ -24,8 +24,8 @@ use crate::{
     },
     id::{MessageId, Principal, Seq},
     proto::{
-        AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap, Mark,
-        Offsets, Position, SessionEnd, in_order,
+        AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap,
+        HighestVersion, Mark, Offsets, Position, SessionEnd, in_order,
     },
     server::{Feed, encoding::dialect::form, keyed::AwaitedPushes, write_queue::Backlog},
 };
@@ -260,7 +260,7 @@ impl Channel {
             packet::encode_shared(&DecodedEvent::read(entry.message(), knows_events))
         };
         let is_about_state = self.form == EventForm::Calls
-            && entry.message().as_bytes().starts_with(br#"{"version":"#);
+            && HighestVersion::after_field_name(entry.message().as_bytes()).is_some();
         let shared = if is_about_state {
             let Some(change) = DecodedEvent::of_change(entry.message()) else { return };
             &packet::encode_shared(&change)
