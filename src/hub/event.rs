@@ -10,10 +10,13 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use crate::message::{
-    Message, Refusal,
-    event::{Named, is_reserved},
-    refusal::code,
+use crate::{
+    id::PushKey,
+    message::{
+        Message, Refusal,
+        event::{Named, is_reserved},
+        refusal::code,
+    },
 };
 
 /// The event name under which plain messages of the other transports appear.
@@ -276,9 +279,10 @@ impl Emitted {
         let [_, key]: [&RawValue; 2] = serde_json::from_str(&self.payload.json).ok()?;
         let key: String = serde_json::from_str(key.get()).ok()?;
         let call = self.to_call().ok()?;
-        // Any text but a UUID may be meant as data. So that key includes the call, and different calls never share one.
-        let is_uuid = uuid::Uuid::try_parse(&key).is_ok();
-        Some((if is_uuid { key } else { format!("{} {key}", call.as_text()?) }, call))
+        // Any other text may be meant as data, or be a counter. So that key includes the call, and different calls
+        // never share one. The client's text comes last, so that an id in the data cannot make the key look random.
+        let is_id = uuid::Uuid::try_parse(&key).is_ok() || PushKey::ends_in_random_id(&key);
+        Some((if is_id { key } else { format!("{} {key}", call.as_text()?) }, call))
     }
 
     /// Converts the event to a message for a plain handler. `None` if the event does not carry one.

@@ -46,6 +46,19 @@ impl PushKey {
         }
     }
 
+    /// Returns whether a client's key ends in a random UUID with hyphens, or in a ULID. No client repeats such a key
+    /// by accident, as it may repeat a counter.
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
+    pub(crate) fn ends_in_random_id(text: &str) -> bool {
+        use uuid::{Uuid, Version};
+
+        let tail = text.as_bytes().last_chunk::<36>();
+        let version = tail.and_then(|tail| Uuid::try_parse_ascii(tail).ok()?.get_version());
+        let last_word = text.rsplit(|c: char| !c.is_ascii_alphanumeric()).next();
+        matches!(version, Some(Version::Random | Version::SortRand))
+            || last_word.is_some_and(is_ulid)
+    }
+
     /// Returns how much memory the key's text takes, in bytes.
     pub(crate) fn cost(&self) -> usize {
         match self {
@@ -118,6 +131,17 @@ pub(super) fn counted(text: &str) -> Option<PushKey> {
     (number > 0).then_some(PushKey::Counted { epoch, number })
 }
 
+/// Returns whether a word of ASCII letters and digits is a ULID. Its time must lie between the years 2004 and 3084,
+/// and it must have a letter, which rules out padded counters and timestamps.
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+fn is_ulid(word: &str) -> bool {
+    word.len() == 26
+        && word.starts_with('0')
+        && !word.starts_with("00")
+        && word.bytes().any(|byte| byte.is_ascii_alphabetic())
+        && !word.bytes().any(|byte| b"ILOU".contains(&byte.to_ascii_uppercase()))
+}
+
 /// The text of a key, without an allocation.
 pub(crate) enum KeyText<'a> {
     Counted(Digits),
@@ -184,6 +208,22 @@ pub struct InvalidPushKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
+    #[test]
+    fn only_a_random_uuid_or_a_ulid_at_its_end_makes_a_key_random() {
+        for id in ["1b4e28ba-2fa1-41d2-883f-0016d3cca427", "01ARZ3NDEKTSV4RRFFQ69G5FAV"] {
+            assert!(PushKey::ends_in_random_id(id), "{id}");
+            assert!(PushKey::ends_in_random_id(&format!("scan-{id}")), "{id}");
+            assert!(!PushKey::ends_in_random_id(&format!("{id}-1")), "{id}");
+        }
+        let derived_uuid = "886313e1-3b8a-5372-9b90-0c9aee199e5d";
+        for text in
+            ["", "k1", &format!("{:026x}", 26), &format!("0{}", "1".repeat(25)), derived_uuid]
+        {
+            assert!(!PushKey::ends_in_random_id(text), "{text}");
+        }
+    }
 
     #[test]
     fn only_the_canonical_text_parses_as_a_counted_key() {

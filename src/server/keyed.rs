@@ -10,6 +10,7 @@ use uuid::{Uuid, Version};
 
 use super::Feed;
 use crate::{
+    hub::Hub,
     id::{PushKey, SessionId},
     proto::{Core, Entry, PushFacts, PushOutcome},
 };
@@ -26,14 +27,34 @@ pub(super) enum Rerun {
 
 /// Returns the key and the facts of the push for a message with the client's key `text`.
 pub(super) fn push_key(feed: &Feed, text: &str, rerun: Rerun) -> (PushKey, PushFacts) {
-    feed.hub().with(|core, now| key_in(core, feed.session(), text, rerun, now))
+    push_key_of(feed.hub(), feed.session(), text, rerun)
+}
+
+/// Does the same as [`push_key`] for a session whose client may be connected to another node.
+pub(super) fn push_key_of(
+    hub: &Hub,
+    session: SessionId,
+    text: &str,
+    rerun: Rerun,
+) -> (PushKey, PushFacts) {
+    let is_random = PushKey::ends_in_random_id(text);
+    hub.with(|core, now| {
+        let (key, mut facts) = key_in(core, session, text, rerun, now);
+        // Only channels accept these further keys as unique. Namespaces and raw routes keep their released push ids,
+        // which applications have stored.
+        if is_random && let Some(known) = core.replica().session(session) {
+            facts.has_unique_key |=
+                known.holder.principal.is_some() && hub.gate().channels.covers(&known.path);
+        }
+        (key, facts)
+    })
 }
 
 /// Converts a client's idempotency key `text` to the key of a push in `session`: a hash of the text, and an attempt
 /// number. A retry gets the number of the latest attempt, and so counts as a duplicate. If that attempt was refused
 /// temporarily, or if `rerun` allows it after any refusal, the retry gets the next number, and the handler runs again.
 /// The returned facts say whether the key names this push in all sessions of its sender, and not only in this one.
-pub(super) fn key_in(
+fn key_in(
     core: &Core,
     session: SessionId,
     text: &str,

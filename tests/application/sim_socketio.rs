@@ -12,6 +12,7 @@ use exosphere::{
 use serde_json::{Value, json};
 
 const SECOND: Duration = Duration::from_secs(1);
+const ULID: &str = "01ARZ3NDEKTSV4RRFFQ69G5FAV";
 
 async fn admit(visitor: Visitor) -> Result<(), Refusal> {
     if visitor.principal().is_some() || visitor.auth::<Value>().unwrap()["token"] == "open" {
@@ -162,6 +163,38 @@ fn a_keyed_event_keeps_its_id_in_a_later_session_only_with_a_user_and_a_random_k
     assert_ne!(id(Some("ana"), UUID), id(Some("bob"), UUID));
     assert_ne!(id(Some("ana"), "1"), id(Some("ana"), "1"));
     assert_ne!(id(None, UUID), id(None, UUID));
+    assert_ne!(id(Some("ana"), ULID), id(Some("ana"), ULID), "as in released versions");
+}
+
+#[cfg(feature = "live")]
+#[test]
+fn a_key_that_ends_in_a_random_id_names_a_call_whatever_its_data_and_session() {
+    use exosphere::live::{self, App, Caller, Channel, anyone};
+
+    async fn show_id(caller: Caller) -> live::Result<String> {
+        Ok(caller.call_id().unwrap())
+    }
+
+    let app = App::new().channel("/scans", Channel::new(anyone).on("scan", show_id));
+    let cluster = Cluster::builder(7).mount(app).socket_io(SocketIo::new).start().unwrap();
+    // Makes two calls with one key in a new session, and returns their ids. Their data looks like a key too.
+    let ids = |key: &str| -> [String; 2] {
+        let client = cluster.socket_io_client_as("ana".parse().unwrap(), 0, "/scans", json!({}));
+        for number in [1, 2] {
+            client.emit_with_retries("scan", Arguments::new(&((number, ULID), key)).unwrap());
+            cluster.run_for(SECOND);
+        }
+        let answers = client.acknowledgements();
+        [0, 1].map(|at| answers[at].parse::<Value>().unwrap()["data"].as_str().unwrap().to_owned())
+    };
+    for key in [ULID, "scan-1b4e28ba-2fa1-41d2-883f-0016d3cca427"] {
+        let [first, second] = ids(key);
+        assert_eq!(first, second, "{key}");
+        assert_eq!(first, ids(key)[0], "{key}");
+    }
+    let [first, second] = ids("k1");
+    assert_ne!(first, second);
+    assert_ne!(first, ids("k1")[0]);
 }
 
 #[test]

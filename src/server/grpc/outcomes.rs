@@ -192,7 +192,7 @@ pub(super) async fn send(
     session: SessionId,
     keyed: &Keyed,
 ) -> Result<PushOutcome, Status> {
-    let (key, facts) = hub.with(|core, now| keyed::key_in(core, session, &keyed.key, RERUN, now));
+    let (key, facts) = keyed::push_key_of(hub, session, &keyed.key, RERUN);
     let no_confirmation = None;
     let mut post = Post::new(session, no_confirmation, vec![(key.clone(), keyed.message.clone())]);
     post.has_unique_keys = facts.has_unique_key;
