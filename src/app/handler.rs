@@ -158,7 +158,7 @@ pub trait Handler: Send + Sync + 'static {
         async {}
     }
 
-    /// Handles a gap: the client will not receive some messages, because a topic's limit was reached.
+    /// Handles a gap: the client will not receive some messages, for example because a topic's limit was reached.
     ///
     /// Gaps of one topic that wait for an earlier call to return are merged into one. The merged gap may
     /// span messages that the client did receive.

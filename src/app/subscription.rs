@@ -77,7 +77,7 @@ pub struct Subscription {
 pub enum SubscriptionEvent {
     /// A message.
     Message(PublishedMessage),
-    /// Some messages of a topic are gone, because a limit was reached before the subscription read them, or
+    /// Some messages of a topic are gone, for example because a limit was reached before the subscription read them, or
     /// because a broker removed them before a bridge read them. The subscription continues after them.
     Gap(Gap),
     /// This exclusive subscription reads from now on. Only [`Subscription::with_epochs`] returns this.

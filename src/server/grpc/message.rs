@@ -135,9 +135,9 @@ impl AtmosphereMessage {
         error.with_header(STATUS, code)
     }
 
-    /// Returns the report that the client will not get some messages.
+    /// Returns the report that the client may have missed messages. It names no cause, because a gap records none.
     pub(super) fn gap(topic: &str, gap: &Gap) -> Self {
-        let status = Status::data_loss("messages were dropped, because a limit was reached");
+        let status = Status::data_loss("messages may be lost: load your data again");
         Self::error(topic, &status)
             .with_header(GAP_FROM, gap.from.token())
             .with_header(GAP_TO, gap.to.token())
@@ -311,3 +311,18 @@ const GAP_TO: &str = "X-Exosphere-Gap-To";
 /// The header of an error with its gRPC status code. The code does not end the stream, because the
 /// other topics continue.
 const STATUS: &str = "grpc-status";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::TopicName;
+
+    #[test]
+    fn the_report_of_a_gap_names_no_cause() {
+        let topic = TopicName::parse("/a").unwrap();
+        let gap = Gap { topic, from: Position::default(), to: Position::default() };
+        let report = AtmosphereMessage::gap("/a", &gap);
+        assert_eq!(report.payload, "messages may be lost: load your data again");
+        assert_eq!(report.header(STATUS), Some("15"));
+    }
+}

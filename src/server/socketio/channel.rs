@@ -239,8 +239,8 @@ impl Channel {
                 namespace,
                 topic,
                 clients,
-                "a Socket.IO client has missed events and is disconnected: it reads too slowly for `Limits::topic_messages` \
-                 and `topic_bytes`, or a bridge has lost messages"
+                "a Socket.IO client may have missed events and is disconnected: check whether it reads too slowly for \
+                 `Limits::topic_messages` and `topic_bytes`, all nodes have restarted, or a bridge has lost messages"
             );
         }
         let reason = CloseReason::Abandoned(Detachment::Slow);
