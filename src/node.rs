@@ -381,6 +381,19 @@ impl Node {
         self.inner.routes.has_route(path) && !channels.is_empty() && !channels.covers(path)
     }
 
+    /// Returns whether this node has an `App`, and `topic` is a path for which it knows no channel, route or reader.
+    pub(crate) fn is_unserved(&self, topic: &Topic) -> bool {
+        use crate::hub::Application;
+        let hub = &self.inner.hub;
+        let name = topic.name();
+        name.starts_with('/')
+            && !hub.gate().channels.is_empty()
+            && !hub.gate().covers(name)
+            && !self.inner.routes.has_route(name.as_str())
+            && !topic.is_read()
+            && !hub.read(|core| core.view().is_subscribed(name))
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         self.inner.ended.is_cancelled()
     }

@@ -105,8 +105,13 @@ impl Warnings {
             let (kind, sentence) = incident.texts();
             let (at, detail) = count.last_incident.as_ref()?;
             // Other clusters may share a machine or a network, and an application may want such a topic.
-            let is_harmless =
-                matches!(incident, Incident::Beacon | Incident::Neighbor | Incident::TopicName);
+            let is_harmless = matches!(
+                incident,
+                Incident::Beacon
+                    | Incident::Neighbor
+                    | Incident::TopicName
+                    | Incident::UnservedTopic
+            );
             (now < *at + WARN_EVERY && !is_harmless)
                 .then(|| (kind, format!("{sentence} ({detail})")))
         });
@@ -193,6 +198,8 @@ incidents! {
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
     PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
     TopicName, "topic_name": "no page hears this topic, because its name lacks the leading slash of the channel";
+    UnservedTopic, "unserved_topic": "a backend has published to a path that no channel or route serves: compare it with \
+        the patterns of the `App`";
     State, "state": "loading a state failed";
     StateLoads, "state_loads": "clients wait too long for their states: raise `Builder::state_loads`, or share loads \
         with `Versioned::same_for_all`";

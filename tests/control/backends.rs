@@ -162,6 +162,28 @@ async fn a_topic_that_lacks_the_slash_of_its_channel_is_reported() {
     assert!(metrics.contains("exosphere_incidents_total{kind=\"topic_name\"} 1\n"), "{metrics}");
 }
 
+#[cfg(feature = "live")]
+#[tokio::test]
+async fn a_publish_to_a_path_that_nothing_serves_or_reads_is_reported() {
+    use exosphere::{
+        StartAt,
+        live::{App, Channel, anyone},
+    };
+
+    let place = Place::new("publish-unserved");
+    let app = App::new().channel("/rooms/{id}", Channel::new(anyone));
+    let (node, addr) = start(place.node().mount(app), control()).await;
+    let _reader = node.topic("/audit").unwrap().subscribe(StartAt::Now);
+    for topic in ["/rooms/7", "/orders/17", "/audit", "jobs", "/rooms/7/position"] {
+        call(addr, ADMIN, json!({ "topic": topic, "event": "moved" }), 200).await;
+    }
+    let metrics = ask(addr, ADMIN, "GET", "/metrics", "").await.body;
+    assert!(
+        metrics.contains("exosphere_incidents_total{kind=\"unserved_topic\"} 1\n"),
+        "{metrics}"
+    );
+}
+
 #[tokio::test]
 async fn a_publisher_can_use_no_other_route() {
     let place = Place::new("publisher");

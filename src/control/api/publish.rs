@@ -110,6 +110,10 @@ async fn publish(
     let mut ids = Vec::new();
     let mut refusal = None;
     for valid in batch {
+        if node.is_unserved(&valid.topic) {
+            let why = "this node knows no reader";
+            node.warnings().note(Incident::UnservedTopic, valid.topic.name(), why);
+        }
         match valid.publish(trace).await {
             Ok(receipt) => ids.push(receipt.id().to_string()),
             Err(error) => {

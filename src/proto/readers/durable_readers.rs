@@ -101,7 +101,7 @@ impl DurableReaders {
     }
 
     /// Returns the positions of the subscriptions to a topic.
-    fn of(&self, topic: &TopicName) -> impl Iterator<Item = &Position> {
+    pub(super) fn of(&self, topic: &TopicName) -> impl Iterator<Item = &Position> {
         let patterns = self.patterns_by_record.iter().filter(|(_, topics)| topics.includes(topic));
         let records = self.records_by_topic.get(topic).into_iter().flatten();
         records

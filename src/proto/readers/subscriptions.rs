@@ -389,6 +389,15 @@ impl Subscriptions {
         self.all.len()
     }
 
+    /// Returns whether a subscription of this node, or an exclusive one of any node, selects a topic.
+    #[cfg(feature = "control")]
+    pub(in crate::proto) fn include(&self, name: &TopicName) -> bool {
+        let mut with_patterns = self.pattern_keys.iter().filter_map(|key| self.all.get(key));
+        self.keys_by_topic.contains_key(name)
+            || with_patterns.any(|subscription| subscription.topics.includes(name))
+            || self.durable.of(name).next().is_some()
+    }
+
     /// Returns the subscriptions that read a topic.
     fn of(&self, key: TopicKey, name: &TopicName) -> Vec<SubscriptionKey> {
         if self.all.is_empty() {

@@ -37,6 +37,12 @@ impl View<'_> {
         });
         awaited.count() as u64
     }
+
+    /// Returns whether a subscription of this node, or an exclusive one of any node, selects a topic.
+    #[cfg(feature = "control")]
+    pub(crate) fn is_subscribed(self, topic: &crate::id::TopicName) -> bool {
+        self.subscriptions.include(topic)
+    }
 }
 
 /// Returns whether a recipient among the topic's sessions may still lack a message. If more than `MAX_COMPARED`
