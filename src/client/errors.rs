@@ -34,18 +34,6 @@ pub enum ConnectError {
         /// A human-readable description of the file and its problem.
         reason: String,
     },
-    /// A server has answered the first connection with 404, and none has accepted the client. Trying again needs another
-    /// URL.
-    #[error(
-        "no App is at the path {path:?}: the server answers {status}; connect to /live, or to the path of `App::at`"
-    )]
-    #[non_exhaustive]
-    NotFound {
-        /// The path of the URL, without its query.
-        path: String,
-        /// The HTTP status: 404.
-        status: u16,
-    },
     /// No URL was given. Trying again does not help.
     #[error("there is no URL to connect to")]
     NoUrl,

@@ -358,7 +358,7 @@ impl ClientBuilder {
     }
 
     /// Makes [`connect`](Self::connect) keep trying while no node can be reached, or while the sign-in or a header's
-    /// function fails. It warns once. A refusal or a wrong path still ends it.
+    /// function fails. It warns once, with the cause. A refusal still ends it.
     ///
     /// By default, each URL is tried once. With this, there is no time limit: for one, drop the future.
     pub const fn retry_first_connection(mut self) -> Self {
@@ -453,7 +453,6 @@ impl ClientBuilder {
     ///   [`ConnectError::NoCertificates`]: trying again does not help.
     /// - [`ConnectError::Denied`]: the sign-in of an `App` has refused the client, or has failed.
     /// - [`ConnectError::Refused`]: a node answered with 401 or 403, and none accepted the client.
-    /// - [`ConnectError::NotFound`]: nothing is mounted at the path of the URLs.
     /// - [`ConnectError::Unreachable`]: all nodes failed for other reasons. Trying again may help.
     ///
     /// # Cancel safety

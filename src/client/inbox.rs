@@ -470,7 +470,7 @@ pub enum Event {
         /// The message.
         message: Message,
     },
-    /// Messages of this topic that the session was to get are gone, because a limit was hit. The session
+    /// Messages of this topic that the session was to get may be gone, as when a limit was hit. The session
     /// continues after them. The missing messages lie between two positions, given as tokens. Those are empty if this
     /// client has dropped the messages, because it had never called `next`.
     Gap {

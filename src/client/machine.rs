@@ -90,8 +90,6 @@ pub(super) struct ClientMachine {
     pub(super) connection_losses: u64,
     /// The status and the reason with which a node has refused the latest credential.
     refusal: Option<(u16, String)>,
-    /// The error for a path that a server has answered with 404, before the first connection.
-    not_found: Option<ConnectError>,
     /// How the sign-in of an `App` has answered the latest credential, unless it has accepted it.
     pub(super) denial: Option<Refusal>,
     /// Why a node has ended the session for good, if it has.
@@ -192,7 +190,6 @@ impl ClientMachine {
             last_loss_reason: String::new(),
             connection_losses: 0,
             refusal: None,
-            not_found: None,
             denial: None,
             dismissal: None,
             are_credentials_refused: false,
@@ -567,9 +564,9 @@ impl ClientMachine {
             match (self.denial.clone(), self.refusal.clone()) {
                 (Some(denial), _) => Err(ConnectError::Denied(denial)),
                 (None, Some((status, reason))) => Err(ConnectError::Refused { status, reason }),
-                (None, None) => Err(self.not_found.clone().unwrap_or_else(|| {
-                    ConnectError::Unreachable { reason: self.last_loss_reason.clone() }
-                })),
+                (None, None) => {
+                    Err(ConnectError::Unreachable { reason: self.last_loss_reason.clone() })
+                }
             }
         })
     }

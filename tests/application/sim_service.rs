@@ -221,19 +221,14 @@ fn a_state_offers_the_error_of_its_reloads_until_one_succeeds() {
 }
 
 #[test]
-fn a_wrong_path_is_named_and_not_retried() {
+fn a_wrong_path_is_named_without_its_query() {
     let cluster = start(&Arc::default());
     cluster.run(async {
-        let builder = cluster.connect(0, "/lvie?token=secret");
-        for builder in [builder.clone(), builder.retry_first_connection()] {
-            let error = builder.await.unwrap_err();
+        let error = cluster.connect(0, "/lvie?token=secret").await.unwrap_err();
 
-            assert!(
-                matches!(&error, ConnectError::NotFound { path, .. } if path == "/lvie"),
-                "{error}"
-            );
-            assert!(error.to_string().starts_with("no App is at the path"), "{error}");
-        }
+        assert!(matches!(error, ConnectError::Unreachable { .. }), "{error}");
+        assert!(error.to_string().contains("no App is at the path \"/lvie\""), "{error}");
+        assert!(!error.to_string().contains("secret"), "{error}");
     });
 }
 

@@ -10,7 +10,7 @@ use super::{ClientMachine, Phase};
 use crate::{
     client::{
         connector::Address,
-        errors::{ConnectError, SESSION_ENDED},
+        errors::SESSION_ENDED,
         inbox::Event,
         nodes::{ProbeResult, Rejection},
     },
@@ -94,8 +94,10 @@ impl ClientMachine {
         }
         // After a first connection, the path is known to be right.
         if rejection.status == 404 && self.session.is_none() {
-            let path = self.nodes.current().path().to_owned();
-            self.not_found = Some(ConnectError::NotFound { path, status: rejection.status });
+            let path = self.nodes.current().path();
+            self.last_loss_reason = format!(
+                "{reason}; no App is at the path {path:?}: connect to /live, or to the path of `App::at`"
+            );
         }
         let until = if self.is_live() {
             let was_stable = self.is_live_for(Self::STABLE_AFTER, now);

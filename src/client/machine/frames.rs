@@ -74,7 +74,6 @@ impl ClientMachine {
         }
         self.are_credentials_refused = false;
         self.refusal = None;
-        self.not_found = None;
         self.denial = None;
         self.phase = Phase::Live { since: now, liveness: Liveness::new(now) };
     }
