@@ -166,6 +166,11 @@ impl ClusterLookup {
         let (params, guard_answer) = (params.unwrap_or_default(), None);
         Some(Session::new(id, name, params, principal, guard_answer, Arc::clone(self)))
     }
+
+    /// Returns whether this node drains or shuts down.
+    pub(super) fn is_stopping(&self) -> bool {
+        self.hub.is_leaving(&self.clients)
+    }
 }
 
 impl EventReceivers for Routes {

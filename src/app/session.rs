@@ -469,6 +469,12 @@ impl ClusterHandle {
         self.directory.members.renewed()
     }
 
+    /// Returns whether this node has begun to drain or to shut down. A loop of your own that publishes should then begin
+    /// no further work, because the node soon publishes nothing more.
+    pub fn is_stopping(&self) -> bool {
+        self.directory.is_stopping()
+    }
+
     /// Returns the session `id`, on whichever node its client is, if this node knows the session.
     pub fn session(&self, id: SessionId) -> Option<Session> {
         self.directory.session(id)

@@ -70,9 +70,10 @@ pub(crate) struct SharedStateLoader {
 }
 
 /// What has happened to a topic since its last check began.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct TopicActivity {
-    pub(crate) has_new_client: bool,
+    /// The last client that the guard has admitted.
+    pub(crate) new_client: Option<Requester>,
     /// The highest version that was loaded.
     pub(crate) served: u64,
     pub(crate) is_unversioned: bool,

@@ -48,6 +48,8 @@ mod sim;
 #[cfg(all(feature = "live", feature = "sim"))]
 mod sim_app;
 #[cfg(all(feature = "live", feature = "sim"))]
+mod sim_checks;
+#[cfg(all(feature = "live", feature = "sim"))]
 mod sim_service;
 #[cfg(all(feature = "sim", feature = "socketio"))]
 mod sim_socketio;

@@ -55,7 +55,9 @@ async fn every_health_check_reports_whether_the_node_accepts_clients() {
         assert_eq!(answer.ends_with("\r\n\r\nok\n"), !asked.starts_with("HEAD"), "{answer}");
     }
     assert_eq!(post(http, "/healthz", b"").await.status, 404);
+    assert!(!node.cluster().is_stopping());
     let _clients = drain(&node, http).await;
+    assert!(node.cluster().is_stopping());
     for asked in asked {
         let answer = raw(http, asked).await;
         assert!(answer.contains(" 503 Service Unavailable\r\n"), "{asked}{answer}");

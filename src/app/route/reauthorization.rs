@@ -51,7 +51,7 @@ impl ClusterLookup {
     ) -> Result<AccessPermit, Denial> {
         self.check_is_channel(requester, topic)?;
         let permit = self.hub.gate().admit(&self.hub, self, requester, topic, intent).await?;
-        self.watch_version(topic);
+        self.watch_version(topic, requester);
         Ok(permit)
     }
 

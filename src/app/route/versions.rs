@@ -9,9 +9,10 @@ use tracing::Span;
 use super::ClusterLookup;
 use crate::{
     app::session::ClusterHandle,
-    hub::shared_state::ClientLoader,
+    hub::{Requester, shared_state::ClientLoader},
     id::{SessionId, TopicName},
     proto::{Core, Memberships},
+    server,
 };
 
 /// For how many readers one check asks, if the application refuses them.
@@ -27,11 +28,13 @@ enum VersionCheck {
 
 impl ClusterLookup {
     /// Records that a channel has a new client, and starts the periodic version check if its shared state has none yet.
-    pub(super) fn watch_version(self: &Arc<Self>, topic: &TopicName) {
+    pub(super) fn watch_version(self: &Arc<Self>, topic: &TopicName, client: &Requester) {
         let Some(every) = self.hub.gate().states.interval(topic) else { return };
+        let is_guarded = true; // So the copy keeps the credentials, which guards read.
+        let client = server::lasting(client, is_guarded);
         let mut watched = self.hub.gate().states.watched.lock();
         let is_new = !watched.contains_key(topic);
-        watched.entry(topic.clone()).or_default().has_new_client = true;
+        watched.entry(topic.clone()).or_default().new_client = Some(client);
         drop(watched);
         if is_new {
             let (directory, topic) = (Arc::clone(self), topic.clone());
@@ -55,10 +58,11 @@ impl ClusterLookup {
             tokio::time::sleep(interval).await;
             let skipped = None;
             let has_reader = self.hub.read(|core| next_reader(core, name, skipped)).is_some();
-            {
+            let new_client = {
                 let mut watched = self.hub.gate().states.watched.lock();
                 let activity = watched.entry(name.clone()).or_default();
-                if !take(&mut activity.has_new_client) && !has_reader {
+                let new_client = activity.new_client.take();
+                if new_client.is_none() && !has_reader {
                     watched.remove(name);
                     return;
                 }
@@ -66,14 +70,15 @@ impl ClusterLookup {
                     continue;
                 }
                 highest_served = take(&mut activity.served).max(highest_served);
-            }
+                new_client
+            };
             let published = || self.hub.read(|core| published_version(core, name));
             let highest_known = highest_served.max(published());
-            let Some(checked) =
-                self.load_version_as_reader(name, interval, &mut last_failed_reader).await
-            else {
-                continue;
+            let checked = match new_client.filter(|_| !has_reader) {
+                Some(client) => self.load_version_as_moved_reader(name, interval, &client).await,
+                None => self.load_version_as_reader(name, interval, &mut last_failed_reader).await,
             };
+            let Some(checked) = checked else { continue };
             let publish_result = match checked {
                 VersionCheck::Version(version) if version < highest_known => {
                     topic.publish_reset(version).await
@@ -128,6 +133,28 @@ impl ClusterLookup {
         }
         checked
     }
+
+    /// Loads the version on behalf of a client that was here since the last check. A client that polls through a load
+    /// balancer changes its node all the time, so each node may find it absent at each check.
+    ///
+    /// Returns `None` if the topic has no subscribers any more, the load fails, or the state has no version.
+    async fn load_version_as_moved_reader(
+        &self,
+        topic: &TopicName,
+        interval: Duration,
+        requester: &Requester,
+    ) -> Option<VersionCheck> {
+        if !self.hub.read(|core| has_subscribers(core, topic)) {
+            return None;
+        }
+        let loading = ClientLoader { hub: &self.hub, requester, topic, allowed: None };
+        loading.version(interval).await.ok()?.map(VersionCheck::Version)
+    }
+}
+
+fn has_subscribers(core: &Core, topic: &TopicName) -> bool {
+    let topics = core.replica().topics();
+    topics.find(topic).is_some_and(|key| !topics.get(key).members.is_empty())
 }
 
 fn published_version(core: &Core, topic: &TopicName) -> u64 {
