@@ -4,6 +4,8 @@ mod access;
 mod compiler;
 mod ephemeral;
 mod local;
+#[cfg(feature = "sim")]
+mod lost_access;
 mod sign_in;
 #[cfg(feature = "sim")]
 mod waiting;

@@ -217,8 +217,11 @@ impl BoundSession {
             (core.attachment_of(self.id()), exists, core.replica().is_member(self.id(), &topic))
         });
         self.check_rates(&topic, subscribe_buckets, Some(new_topic_buckets).filter(|_| !exists))?;
+        // A client that asks for a page takes a refusal only for the end of that request.
+        let reports_end = wanted.before.is_some() && earlier_push.is_none();
         let outcome = async {
-            let permit = self.admit(&topic).await.map_err(|refused| match earlier_push {
+            let admitted = self.admit(&topic, reports_end).await;
+            let permit = admitted.map_err(|refused| match earlier_push {
                 Some(key) if !refused.again && !refused.renew => defer(key.clone()),
                 _ => refused,
             })?;
@@ -265,7 +268,13 @@ impl BoundSession {
     ///
     /// Returns `None` for the topic of the session's own user, which needs no permit. For that topic, the sign-in is
     /// checked again if the client's latest request is older than `REUSED_FOR`.
-    async fn admit(&self, topic: &TopicName) -> Result<Option<AccessPermit>, JoinRefusal> {
+    ///
+    /// With `reports_end`, a final refusal by the guard of an `App` ends the subscription, and notifies the client.
+    async fn admit(
+        &self,
+        topic: &TopicName,
+        reports_end: bool,
+    ) -> Result<Option<AccessPermit>, JoinRefusal> {
         let directory = self.session.directory();
         let gate = directory.hub.gate();
         let latest = directory.requesters.latest(self.id());
@@ -284,6 +293,9 @@ impl BoundSession {
         }
         let requester = latest.map_or_else(|| self.session.requester(), |(requester, _)| requester);
         let permit = directory.admit_to_channel(&requester, topic, Intent::Subscribe).await;
+        if reports_end && let Err(denial) = &permit {
+            directory.hub.end_refused_subscription(self.id(), denial);
+        }
         permit.map(Some).map_err(|denial| denial_to_join_refusal(&denial))
     }
 

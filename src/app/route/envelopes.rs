@@ -11,7 +11,12 @@
 //! An *envelope* wraps a client's push to a channel, or its request to subscribe and unsubscribe. A *requester* is a
 //! client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a client.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use tracing::Span;
 
 use super::{
     bound::BoundSession,
@@ -24,7 +29,7 @@ use crate::{
         AccessPermit, Call, Denial, Intent, Refusal, RefusalCause, RefusedClient, send_outcome,
         send_push_failure,
     },
-    id::{PushKey, TopicName},
+    id::{Principal, PushKey, TopicName},
     message::{Message, refusal::code},
     proto::{
         Close, Core, Memberships,
@@ -35,6 +40,9 @@ use crate::{
 /// How long a stored push waits for its client to connect again, once `authenticate` has refused the old request. The
 /// client's next poll may hang on a frozen node, so this must outlast the time after which a client gives a poll up.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a session outlasts the refusal of its own path, so that the refused call's answer reaches its client.
+const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The phase of a session while one of its pushes waits for the gate.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -95,6 +103,7 @@ impl BoundSession {
         key: Option<&PushKey>,
     ) -> Option<Result<(), Close>> {
         let is_fleeting = key.is_none() && matches!(call, Call::Message(_));
+        let user = self.session.requester().holder().principal.clone();
         let permit = match key {
             Some(key) => self.admit_stored_push(topic, key).await?,
             None => self.admit_unstored_call(topic).await,
@@ -107,6 +116,7 @@ impl BoundSession {
                 if !denial.is_undecided() || is_ending() {
                     self.report_denial(topic, key, &denial);
                 }
+                self.end_lost_channel(user.as_ref(), &denial);
                 return Some(Err(denial.to_failed_call()));
             }
         };
@@ -117,6 +127,33 @@ impl BoundSession {
                 let reason = "no route handles pushes to this topic".into();
                 self.refuse_unroutable(&self.refused_client_in(topic), key, reason)
             }
+        }
+    }
+
+    /// Ends the subscription to a channel whose guard has refused a call of `user` for good. Does nothing if the client
+    /// has shown other claims since, because the gate then decides about those.
+    ///
+    /// If the channel is the session's own path, its events stop now. The session carries the call's answer, and so
+    /// ends later.
+    fn end_lost_channel(&self, user: Option<&Principal>, denial: &Denial) {
+        let Some(topic) = denial.lost_channel() else { return };
+        if !Principal::are_alike(user, self.session.requester().holder().principal.as_ref()) {
+            return;
+        }
+        let (id, hub) = (self.id(), Arc::clone(self.session.hub()));
+        if topic != self.session.path() {
+            return hub.end_refused_subscription(id, denial);
+        }
+        let close = denial.close().clone();
+        let has_left = hub.with(|core, now| {
+            core.replica().is_member(id, topic)
+                && Memberships::of(core, id).leave(topic, &close.reason, now).is_ok()
+        });
+        if has_left {
+            self.session.spawn(Span::current(), async move {
+                tokio::time::sleep(LAST_ANSWER_TIMEOUT).await;
+                hub.end(id, close);
+            });
         }
     }
 

@@ -108,7 +108,8 @@ impl ChannelGuards {
         let Some((params, guard)) = found else { return Ok(None) };
         let is_write = false;
         let access = Access::new(requester.clone(), topic.clone(), params, is_write);
-        Box::pin(self.decide(hub, guard, access)).await.map(Some)
+        let answer = Box::pin(self.decide(hub, guard, access)).await;
+        answer.map(Some).map_err(|denial| denial.by_guard_of(topic))
     }
 
     /// Asks whether a client may see who is connected. Returns `None` unless `topic` has such a guard.

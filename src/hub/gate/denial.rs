@@ -9,6 +9,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 
 use crate::{
+    id::TopicName,
     message::{Refusal, refusal::code},
     proto::{Close, CloseCode},
 };
@@ -30,6 +31,8 @@ struct Details {
     fault: Option<String>,
     /// The answer that `authenticate` has made.
     response: Option<Response<Bytes>>,
+    /// The channel of an `App` whose guard has refused the client for good.
+    lost_channel: Option<TopicName>,
     /// What a Socket.IO client finds in `error.data`.
     #[cfg(feature = "socketio")]
     data: Option<serde_json::Value>,
@@ -84,6 +87,7 @@ impl Denial {
             retry_after: is_temporary.then_some(RETRY_AFTER),
             fault: None,
             response: None,
+            lost_channel: None,
             #[cfg(feature = "socketio")]
             data: None,
         }))
@@ -168,6 +172,12 @@ impl Denial {
         self
     }
 
+    /// Marks this as the answer of the guard of an `App`'s channel. If it is final, the client may not read `topic`.
+    pub(super) fn by_guard_of(mut self, topic: &TopicName) -> Self {
+        self.0.lost_channel = self.is_final().then(|| topic.clone());
+        self
+    }
+
     /// Adds what a Socket.IO client finds in `error.data`.
     #[cfg(feature = "socketio")]
     pub(crate) fn with_data(mut self, data: Option<serde_json::Value>) -> Self {
@@ -192,6 +202,12 @@ impl Denial {
     #[cfg(feature = "socketio")]
     pub(crate) fn take_data(&mut self) -> Option<serde_json::Value> {
         self.0.data.take()
+    }
+
+    /// Returns the channel that the client may no longer read. `None` for the refusal of a credential, a rate limit or
+    /// a raw guard, which say nothing about that.
+    pub(crate) fn lost_channel(&self) -> Option<&TopicName> {
+        self.0.lost_channel.as_ref()
     }
 
     pub(crate) fn cause(&self) -> Cause {

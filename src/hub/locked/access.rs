@@ -8,7 +8,8 @@ use crate::{
     hub::{AccessPermit, Denial, DryRun, Gate, RefusalCause, connection::Transport},
     id::{PushKey, SessionId},
     proto::{
-        Close, CloseReason, Core, Dismissal, Dismissed, OpenPush, Presence, Refused, SessionEnd,
+        Close, CloseReason, Core, Dismissal, Dismissed, Memberships, OpenPush, Presence, Refused,
+        SessionEnd,
     },
 };
 
@@ -73,6 +74,22 @@ impl Hub {
     /// Ends a session, and sends `close` to its client on whichever node that is. Its open pushes are still handled.
     pub(crate) fn end(&self, session: SessionId, close: Close) {
         self.change(|state, now| state.end(session, close, now));
+    }
+
+    /// Ends a session's subscription to the channel that it has [lost](Denial::lost_channel) by `denial`, if any. The
+    /// client receives the refusal. If the channel is the session's own path, the session ends.
+    pub(crate) fn end_refused_subscription(&self, session: SessionId, denial: &Denial) {
+        let Some(topic) = denial.lost_channel() else { return };
+        let is_own_path = self.read(|core| {
+            core.replica().session(session).is_some_and(|record| *record.path == *topic.as_str())
+        });
+        if is_own_path {
+            return self.end(session, denial.close().clone());
+        }
+        let reason = denial.to_refusal().encode();
+        // This fails only if the node is leaving. The next one asks the guard again.
+        let _ = self
+            .with(|core, now| Memberships::of(core, session).withdraw(topic, Some(&reason), now));
     }
 
     /// Ends a session at once, because its handler takes no more messages. Drops the pushes that were acknowledged but

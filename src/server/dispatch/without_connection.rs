@@ -8,7 +8,7 @@ use http_body::Body as HttpBody;
 
 use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
-    hub::{AccessPermit, Call, Intent, Requester, shared_state::LoadRequest},
+    hub::{AccessPermit, Call, Denial, Intent, Requester, shared_state::LoadRequest},
     id::{SessionId, TopicName},
     proto::{SessionEnd, wire::MAX_MESSAGE_BYTES},
     server::{
@@ -39,10 +39,10 @@ impl Server {
         if parts.method == Method::GET
             && let Some(at_most) = history::asked(parts)?
         {
-            let permit = self.application.admit(requester, path, Intent::Read).await?;
+            let permit = self.admit_request(negotiation, requester, path, Intent::Read).await?;
             let session = self.find_session(negotiation, path).await;
             let topic = match history::requested_channel(parts) {
-                Some(name) => self.application.admit_reader(&permit, &name).await?.topic().clone(),
+                Some(name) => self.admit_reader(session, &permit, &name).await?.topic().clone(),
                 None => path.clone(),
             };
             let (read, before) = ((&permit, &topic), negotiation.position.as_ref());
@@ -97,21 +97,55 @@ impl Server {
         name: &str,
         load_request: LoadRequest,
     ) -> Answer {
-        let permit = self.application.admit(requester, path, Intent::Read).await?;
+        let permit = self.admit_request(negotiation, requester, path, Intent::Read).await?;
         let removals = || permit.principal().map(|user| self.hub.removals_of(user));
         let removals_before = removals();
         // Without its session, the client may be another user than it believes.
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
-        let reader = self.application.admit_reader(&permit, name).await?;
+        let reader = self.admit_reader(Some(session), &permit, name).await?;
         let response =
             history::state::answer(&self.hub, session, path, &reader, load_request).await?;
         // The state may contain what was written after the user's removal.
         if removals() != removals_before {
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
-            self.application.admit_reader(&permit, name).await?;
+            self.admit_reader(Some(session), &permit, name).await?;
         }
         Ok(response)
+    }
+
+    /// Admits a request to its own path. If that is a channel whose guard refuses, ends the client's session there.
+    async fn admit_request(
+        &self,
+        negotiation: &Negotiation,
+        requester: &Requester,
+        path: &TopicName,
+        intent: Intent,
+    ) -> Result<AccessPermit, Denial> {
+        let denial = match self.application.admit(requester, path, intent).await {
+            Ok(permit) => return Ok(permit),
+            Err(denial) => denial,
+        };
+        if denial.lost_channel().is_some()
+            && let Some(session) = Box::pin(self.find_session(negotiation, path)).await
+        {
+            self.hub.end_refused_subscription(session, &denial);
+        }
+        Err(denial)
+    }
+
+    /// Admits the client of `permit` to read the channel `name`. If its guard refuses, ends the session's subscription.
+    async fn admit_reader(
+        &self,
+        session: Option<SessionId>,
+        permit: &AccessPermit,
+        name: &str,
+    ) -> Result<AccessPermit, Denial> {
+        let admitted = self.application.admit_reader(permit, name).await;
+        if let (Some(session), Err(denial)) = (session, &admitted) {
+            self.hub.end_refused_subscription(session, denial);
+        }
+        admitted
     }
 
     /// Closes the session of a client that leaves. For a postman client (one that speaks exosphere's own protocol), the
@@ -167,7 +201,7 @@ impl Server {
             None if parts.method == Method::POST => Intent::Post,
             None => Intent::Request,
         };
-        let permit = self.application.admit(requester, path, intent).await?;
+        let permit = self.admit_request(negotiation, requester, path, intent).await?;
         if parts.method.is_safe() || intent != Intent::Read {
             let request = Request::from_parts(parts.clone(), body.clone());
             if let Some(response) = self.application.request(&permit, session, request).await {

@@ -185,8 +185,39 @@ impl Dispatcher {
         if caller.holder().principal.is_some() && !session.holder.admits(caller.holder()) {
             return Err(unknown_session());
         }
-        let permit = self.admit(caller, &session.path, intent).await?;
+        let permit = if self.is_app_channel(&session.path) {
+            self.admit_subscriber(session.id, caller, &session.path, intent).await?
+        } else {
+            self.admit(caller, &session.path, intent).await?
+        };
         if session.holder.admits(permit.holder()) { Ok(permit) } else { Err(unknown_session()) }
+    }
+
+    /// Returns whether the topic `name` is a channel of an `App`.
+    pub(super) fn is_app_channel(&self, name: &str) -> bool {
+        self.hub.gate().channels.covers(name)
+    }
+
+    /// Admits the caller to the channel `name`, the path of `session`. If the channel's guard refuses, and the session
+    /// is the caller's, ends it.
+    pub(super) async fn admit_subscriber(
+        &self,
+        session: SessionId,
+        caller: &Requester,
+        name: &str,
+        intent: Intent,
+    ) -> Result<AccessPermit, Status> {
+        let topic = self.topic(name)?;
+        let admitted = self.application.admit(caller, &topic, intent).await;
+        if let Err(denial) = &admitted
+            && self.hub.read(|core| {
+                let record = core.replica().session(session);
+                record.is_some_and(|record| record.holder.admits(caller.holder()))
+            })
+        {
+            self.hub.end_refused_subscription(session, denial);
+        }
+        Ok(admitted?)
     }
 
     /// Admits the caller to the route of the topic `name`, or to its own inbox.

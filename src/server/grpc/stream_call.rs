@@ -31,6 +31,7 @@ use super::{
 use crate::{
     base::{clock, logging::debug},
     hub::{Call, Intent, Requester},
+    id::SessionId,
     server::signals::ResettableTimer,
 };
 
@@ -74,6 +75,7 @@ type Work = Pin<Box<dyn Future<Output = Done> + Send>>;
 enum Done {
     Subscribed(Box<GrpcSubscription>, AskedHistory),
     NotSubscribed(String, Status),
+    MayReadHistory(String, AskedHistory),
     Delivered,
     Refused(String, Status),
 }
@@ -187,10 +189,17 @@ impl StreamCall {
         Poll::Ready(())
     }
 
-    /// Starts subscribing to the message's topic. For an existing subscription, only repeats the `ACK`.
+    /// Starts subscribing to the message's topic. For an existing subscription, only repeats the `ACK`. If that has
+    /// history, the guard of an `App`'s channel must agree first.
     fn subscribe(&mut self, message: AtmosphereMessage) -> Result<(), Status> {
         if let Some(existing) = self.subscriptions.get_mut(&message.topic) {
-            self.out.extend(existing.ack(message.read_history()?));
+            let history = message.read_history()?;
+            if history.is_some() && self.dispatcher.is_app_channel(&message.topic) {
+                let session = existing.feed.session();
+                self.check_reader(session, message.topic, history);
+            } else {
+                self.out.extend(existing.ack(history));
+            }
             return Ok(());
         }
         if self.subscriptions.len() >= MAX_SUBSCRIPTIONS {
@@ -207,6 +216,20 @@ impl StreamCall {
             }
         }));
         Ok(())
+    }
+
+    /// Starts asking the gate whether the client of `session` may still read the history of `topic`.
+    fn check_reader(&mut self, session: SessionId, topic: String, history: AskedHistory) {
+        let dispatcher = Arc::clone(&self.dispatcher);
+        let caller = self.caller.clone();
+        self.running_request = Some(Box::pin(async move {
+            let intent = Intent::Further { is_write: false };
+            let admitted = dispatcher.admit_subscriber(session, &caller, &topic, intent).await;
+            match admitted {
+                Ok(_) => Done::MayReadHistory(topic, history),
+                Err(status) => Done::Refused(topic, status),
+            }
+        }));
     }
 
     fn unsubscribe(&mut self, topic: &str) -> Result<(), Status> {
@@ -272,6 +295,11 @@ impl StreamCall {
                 self.subscriptions.insert(subscription.name.clone(), *subscription);
             }
             Done::NotSubscribed(topic, status) => self.end(&topic, &status),
+            Done::MayReadHistory(topic, history) => {
+                if let Some(subscription) = self.subscriptions.get_mut(&topic) {
+                    self.out.extend(subscription.ack(history));
+                }
+            }
             Done::Delivered => {}
             Done::Refused(topic, status) => self.refuse(&topic, &status),
         }

@@ -193,17 +193,16 @@ pub(in crate::server) async fn answer_posts(
     let needs_write = has_writes || !fleeting.is_empty();
     let intent = if needs_write { Intent::Connect } else { Intent::Read };
     let permit = if fleeting.is_empty() || has_writes {
-        application.admit(requester, path, intent).await?
+        application.admit(requester, path, intent).await
     } else {
-        application.admit_again(requester, (session, path, intent)).await?
-    };
+        application.admit_again(requester, (session, path, intent)).await
+    }
+    .inspect_err(|denial| hub.end_refused_subscription(session, denial))?;
     let (is_owner, has_same_claims) = hub.read(|core| {
         let record = core.replica().session(session);
         let user = record.and_then(|record| record.holder.principal.as_ref());
-        (
-            core.replica().owner(session) == Some(core.id()),
-            Principal::are_alike(user, permit.principal()),
-        )
+        let is_owner = core.replica().owner(session) == Some(core.id());
+        (is_owner, Principal::are_alike(user, permit.principal()))
     });
     let mut refused = Vec::new();
     if !is_owner && !has_same_claims {

@@ -231,3 +231,35 @@ async fn an_open_stream_signs_in_again_after_its_user_was_signed_out() {
         assert_eq!(call.next().await.code(), Code::Unauthenticated);
     }
 }
+
+#[tokio::test]
+async fn a_guard_that_refuses_a_subscriber_ends_its_subscription_on_a_stream() {
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+    use exosphere::live::{self, Allow, App, State, refuse};
+
+    async fn member(State(is_removed): State<Arc<AtomicBool>>) -> live::Result<Allow> {
+        if is_removed.load(SeqCst) { refuse("members_only", "No.") } else { Ok(Allow::write()) }
+    }
+    let (place, is_removed) = (Place::new("doors-refused"), Arc::new(AtomicBool::new(false)));
+    let app = App::with_state(Arc::clone(&is_removed)).channel(ROOM, live::Channel::new(member));
+    let node = place.node().mount(app).start().await.unwrap();
+    let mut call = Call::new(serve_grpc(&node)).await;
+
+    for request in [
+        Said::message(ROOM, r#"["say"]"#),
+        Said::message(ROOM, r#"["say"]"#).with(KEY, "first"),
+        Said::new(SUBSCRIBE, ROOM).with("X-Exosphere-History", "5"),
+    ] {
+        is_removed.store(false, SeqCst);
+        call.subscribe(Said::new(SUBSCRIBE, ROOM)).await;
+        is_removed.store(true, SeqCst);
+
+        call.say(request).await;
+
+        let (answer, end) = (call.next().await, call.next().await);
+        assert_eq!((answer.kind, &*answer.headers[CODE]), (ERROR, "members_only"));
+        assert_eq!(end.code(), Code::PermissionDenied);
+        assert!(end.headers.contains_key(ENDED), "{end:?}");
+    }
+}

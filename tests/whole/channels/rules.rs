@@ -61,6 +61,7 @@ pub(super) struct Record {
     rights: BTreeMap<(String, String), Vec<(Millis, Right)>>,
     /// When `remove_person` had reached all nodes.
     removals: Vec<(Millis, String, String)>,
+    guard_refusals: Vec<calls::GuardRefusal>,
     /// When the application took some session out of a topic.
     leaves: Vec<(Millis, String)>,
     devices: Vec<DeviceRecord>,
@@ -297,10 +298,11 @@ impl Record {
         fences.copied().filter(|fence| *fence <= at).max().unwrap_or(0)
     }
 
-    /// A device must have had the right at some time since the last cut or removal before the message.
+    /// A device must have had the right at some time since the last cut, removal or refused call before the message.
     pub(super) fn check_read(&mut self, device: usize, text: &str) {
         let Some(Published { topic, at, .. }) = self.message(text) else { return };
         let (user, since) = (self.devices[device].user, self.last_fence(device, topic, *at));
+        let since = since.max(self.last_refused_call(device, topic, *at));
         let is_own = !topic.starts_with('@') || *topic == format!("@user/{user}");
         let may = is_own && self.has_had(device, topic, since, Right::Read);
         self.check(may, &format!("rights: device {device} reads {text} of {topic}"));

@@ -7,6 +7,14 @@ use super::{DECIDING, GuardHealth, Millis, Push, Record, Right};
 /// How long a node may use a raw guard's answer again for fleeting messages.
 const REUSE: Millis = 5_000;
 
+/// A call that the channel's guard has refused, which ends the device's subscription.
+pub(super) struct GuardRefusal {
+    device: usize,
+    topic: String,
+    called_at: Millis,
+    answered_at: Millis,
+}
+
 impl Record {
     /// Checks the result of a call. Its client learns each outcome, so no excuse covers a call.
     pub(in crate::channels) fn settle_call(
@@ -40,9 +48,22 @@ impl Record {
         if !self.has_had(device, topic, at, Right::Write) {
             self.count(if was_handled { "called_while_remembered" } else { "called_too_late" });
         }
+        if result.as_ref().err().and_then(CallError::code) == Some("members_only") {
+            let (topic, answered_at) = (self.pushes[text].topic.clone(), self.now());
+            self.guard_refusals.push(GuardRefusal { device, topic, called_at: at, answered_at });
+        }
         let push = self.pushes.get_mut(text).unwrap();
         push.is_acknowledged = Some(true);
         push.is_answered = Some(result.is_ok());
+    }
+
+    /// Returns since when a device must have had the right to read a message of `at`, if the guard had refused one of
+    /// its calls by then. Otherwise returns 0.
+    pub(super) fn last_refused_call(&self, device: usize, topic: &str, at: Millis) -> Millis {
+        let refusals = self.guard_refusals.iter().filter(|refusal| {
+            refusal.device == device && refusal.topic == topic && refusal.answered_at < at
+        });
+        refusals.map(|refusal| refusal.called_at.saturating_sub(DECIDING)).max().unwrap_or(0)
     }
 
     /// Returns whether the guard of a topic has failed since shortly before a call.

@@ -1,0 +1,180 @@
+//! Access that changes only in the application's database, in the virtual time of simulated nodes.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use exosphere::{
+    client,
+    sim::{Builder, Cluster},
+};
+use tokio::time::sleep;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// What the database says about the only user.
+#[derive(Clone, Copy, Debug)]
+enum Right {
+    Write,
+    Read,
+    Nothing,
+    NotNow,
+    Unknown,
+}
+
+type Database = Arc<Mutex<Right>>;
+
+async fn member(State(database): State<Database>) -> Result<Allow> {
+    let right = *database.lock().unwrap();
+    match right {
+        Right::Write => Ok(Allow::write().with("editor")),
+        Right::Read => Ok(Allow::read().with("viewer")),
+        Right::Nothing => refuse("members_only", "Only members may enter."),
+        Right::NotNow => Err(Refusal::temporary("Try again.").into()),
+        Right::Unknown => Err("the database is away".into()),
+    }
+}
+
+async fn load(Granted(role): Granted<&'static str>) -> Result<Versioned> {
+    Ok(Versioned::new(1, role))
+}
+
+async fn archive() -> Result {
+    refuse("forbidden", "Only the owner may archive a room.")
+}
+
+/// Returns nodes that ask the guard for each call, and their database.
+fn site() -> (Builder, Database) {
+    let database = Arc::new(Mutex::new(Right::Write));
+    let room = Channel::new(member).on("say", say).on("archive", archive).load(load);
+    let app = App::with_state(Arc::clone(&database))
+        .channel("/room/{id}", room.history(History::default()))
+        .channel("/lobby", Channel::new(anyone).on("say", say));
+    (Cluster::builder(1).mount(app).remember_access(Duration::ZERO), database)
+}
+
+/// Emits an event, and returns the code with which the channel has ended instead of delivering it.
+async fn end_of(cluster: &Cluster, room: &client::Channel) -> Option<String> {
+    let mut said = room.on(SAID);
+    sleep(SECOND).await;
+    cluster.topic(1, "/room/1").unwrap().emit(SAID, "secret".to_owned()).await.unwrap();
+    said.next().await.err().map(|error| error.code().unwrap().to_owned())
+}
+
+#[test]
+fn a_guard_that_refuses_a_subscriber_ends_that_subscription_and_no_other() {
+    for request in ["call", "ephemeral call", "history", "load"] {
+        let (builder, database) = site();
+        let cluster = builder.start().unwrap();
+        cluster.run(async {
+            let bob = cluster.connect(0, "/live").await.unwrap();
+            let room = bob.subscribe("/room/1").await.unwrap();
+            let lobby = bob.subscribe("/lobby").await.unwrap();
+            *database.lock().unwrap() = Right::Nothing;
+
+            match request {
+                "call" => {
+                    let refused = room.call::<usize>("say", "hello").await.unwrap_err();
+                    assert_eq!(refused.code(), Some("members_only"));
+                }
+                "ephemeral call" => room.call_fleeting("say", "hello").unwrap(),
+                "history" => assert!(room.history(None, 5).await.is_err()),
+                _ => assert!(bob.shared_state::<String>("/room/1").await.is_err()),
+            }
+
+            assert_eq!(end_of(&cluster, &room).await.as_deref(), Some("members_only"), "{request}");
+            assert_eq!(lobby.call("say", "on").await, Ok(2));
+        });
+    }
+}
+
+#[test]
+fn a_subscription_outlasts_each_refusal_that_leaves_the_right_to_read() {
+    for (right, call) in [
+        (Right::Write, "archive"),
+        (Right::Read, "say"),
+        (Right::NotNow, "say"),
+        (Right::Unknown, "say"),
+    ] {
+        let (builder, database) = site();
+        let cluster = builder.start().unwrap();
+        cluster.run(async {
+            let bob = cluster.connect(0, "/live").await.unwrap();
+            let room = bob.subscribe("/room/1").await.unwrap();
+            *database.lock().unwrap() = right;
+
+            assert!(room.call::<Value>(call, ()).await.is_err());
+
+            assert_eq!(end_of(&cluster, &room).await, None, "{right:?}");
+        });
+    }
+}
+
+#[test]
+fn a_subscription_outlasts_the_refusal_of_a_write_by_a_raw_guard() {
+    let (builder, database) = site();
+    let rights = Arc::clone(&database);
+    let builder = builder.authorize("/room/{id}", move |access| {
+        let is_refused = access.is_write() && matches!(*rights.lock().unwrap(), Right::Read);
+        std::future::ready(if is_refused { Err(Refusal::new("muted")) } else { Ok(()) })
+    });
+    let cluster = builder.start().unwrap();
+    cluster.run(async {
+        let bob = cluster.connect(0, "/live").await.unwrap();
+        let room = bob.subscribe("/room/1").await.unwrap();
+        *database.lock().unwrap() = Right::Read;
+
+        assert!(room.call::<usize>("say", "hello").await.is_err());
+
+        assert_eq!(end_of(&cluster, &room).await, None);
+    });
+}
+
+#[test]
+fn invalidating_a_state_shows_a_new_role_without_ending_the_subscription() {
+    let (builder, database) = site();
+    let cluster = builder.start().unwrap();
+    cluster.run(async {
+        let bob = cluster.connect(0, "/live").await.unwrap();
+        let mut role = bob.shared_state::<String>("/room/1").await.unwrap();
+        assert_eq!(role.current().unwrap(), "editor");
+
+        *database.lock().unwrap() = Right::Read;
+        cluster.topic(1, "/room/1").unwrap().invalidate().await.unwrap();
+
+        while role.current().unwrap() != "viewer" {
+            role.changed().await.unwrap();
+        }
+    });
+}
+
+#[cfg(feature = "socketio")]
+#[test]
+fn a_refused_socket_io_client_gets_its_answer_and_no_further_event() {
+    use exosphere::socketio::{Arguments, SocketIo};
+
+    for has_key in [false, true] {
+        let (builder, database) = site();
+        let cluster = builder.socket_io(SocketIo::new).start().unwrap();
+        let bob = cluster.socket_io_client(0, "/room/1", json!({}));
+        cluster.run_for(SECOND);
+        assert!(bob.is_connected());
+        *database.lock().unwrap() = Right::Nothing;
+
+        if has_key {
+            bob.emit_with_retries("say", Arguments::new(&("hello", "k1")).unwrap());
+        } else {
+            bob.emit_with_ack("say", "hello");
+        }
+        cluster.run_for(SECOND / 4);
+        cluster.run(cluster.topic(1, "/room/1").unwrap().emit(SAID, "secret".to_owned())).unwrap();
+        cluster.run_for(2 * SECOND);
+
+        assert_eq!(bob.acknowledgements()[0].parse::<Value>().unwrap()["error"], "members_only");
+        assert_eq!(bob.received(), []);
+        assert!(!bob.is_connected());
+    }
+}
