@@ -133,3 +133,14 @@ fn the_deployment_files_pass_their_validators() {
         assert!(output.status.success(), "{name}: {output:?}");
     }
 }
+
+#[test]
+#[ignore = "full tier: other software"]
+fn haproxy_accepts_its_deployment_file_without_a_warning() {
+    if support::has_program("haproxy") {
+        let mut command = Command::new("haproxy");
+        command.args(["-c", "-dW", "-f", "haproxy.cfg"]).current_dir(deploy_folder());
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}

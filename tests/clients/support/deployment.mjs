@@ -1,6 +1,6 @@
 // Stands in for Docker, to run the deployment of the example `notifications`. Its driver must run in `isolated.sh`.
 //
-// nginx reads a shipped file itself. Each node has a network namespace, and the address, the variables and the health check
+// The proxy reads a shipped file itself. Each node has a network namespace, and the address, the variables and the health check
 // of `compose.yml`. As in Docker, only a running node has a name and an address.
 
 import assert from "node:assert/strict";
@@ -50,14 +50,17 @@ process.prependListener("exit", (code) => {
 /** @type {Map<string, string>} The address of each name that resolves. */
 const addresses = new Map();
 let lastHost = 127;
-let config = "nginx.conf";
+const CONFIGS = { plain: "nginx.conf", fast: "nginx-fast-failover.conf", haproxy: "haproxy.cfg" };
+let config = CONFIGS.plain;
 
-/** Chooses `nginx-fast-failover.conf`. That finds the nodes by name, so each start now gives a node a new address. */
-export function useFastFailover() {
-  config = "nginx-fast-failover.conf";
+/** Chooses the proxy's file by a key of `CONFIGS`. */
+export function useFailover(kind = "plain") {
+  config = CONFIGS[kind];
+  assert.ok(config, `--failover takes one of ${Object.keys(CONFIGS)}`);
 }
 
-const isPlain = () => config === "nginx.conf";
+/** If the proxy finds the nodes by name, each start gives a node a new address. */
+const usesNames = () => config === CONFIGS.fast;
 
 /** Answers DNS queries: those of nginx at Docker's address, and those of the nodes on the bridge. */
 export async function serveNames() {
@@ -95,7 +98,7 @@ function answerTo(query) {
 async function addHost(name) {
   lastHost += 1;
   const link = `host${lastHost}`;
-  const address = isPlain() ? new RegExp(`^  ${name}:[^]*?ipv4_address: ([\\d.]+)`, "m").exec(compose)[1] : `10.57.0.${lastHost}`;
+  const address = usesNames() ? `10.57.0.${lastHost}` : new RegExp(`^  ${name}:[^]*?ipv4_address: ([\\d.]+)`, "m").exec(compose)[1];
   const holder = start("unshare", ["--net", "sh", "-c", "echo; exec sleep infinity"]);
   await once(holder.stdout, "data");
   const enter = ["--net", `--target=${holder.pid}`];
@@ -113,7 +116,7 @@ async function addHost(name) {
  * @param {string} name
  */
 function variablesOf(name) {
-  const variables = { RUST_LOG: "info" };
+  const variables = { RUST_LOG: "info", EXOSPHERE_REMOVE_TOPICS: "@user/*,/project/*" };
   for (const [, variable, value] of compose.matchAll(/^ +(EXOSPHERE_\w+): "?(.*?)"?(?: #.*)?$/gm)) {
     const secret = ["EXOSPHERE_OTHER_SECRET", "EXOSPHERE_LICENSE"].includes(variable) ? "" : `${SECRET}-${variable}`;
     variables[variable] = value.replace(/^\$\{.*/, secret).replace(/^\/data/, join(home, name));
@@ -128,11 +131,12 @@ function variablesOf(name) {
  *
  * @param {string} program
  * @param {string} name
+ * @param {{ args?: string[], variables?: Record<string, string> }} further
  */
-export async function startNode(program, name) {
+export async function startNode(program, name, { args = [], variables = {} } = {}) {
   const { address, enter, remove } = await addHost(name);
   addresses.set(name, address);
-  const child = start("nsenter", [...enter, program], { variables: variablesOf(name), log: `${name}.log` });
+  const child = start("nsenter", [...enter, program, ...args], { variables: { ...variablesOf(name), ...variables }, log: `${name}.log` });
   const exit = once(child, "exit");
   /** @type {(...command: string[]) => Promise<string>} Runs a command in the node's network, and returns its output. */
   const inside = async (...command) => (await execute("nsenter", [...enter, ...command])).stdout;
@@ -152,37 +156,48 @@ export async function startNode(program, name) {
 }
 
 /**
- * Starts nginx, and waits until it serves the page.
+ * Starts the proxy, and waits until it serves the page, or passes another check.
  *
  * @param {string} program
+ * @param {() => Promise<unknown>} check
  */
-export async function startNginx(program) {
-  // conda-forge's build keeps its temporary files here.
-  fs.mkdirSync(join(home, "var/tmp/nginx"), { recursive: true });
-  // Debian's keeps them in a folder that belongs to another user.
-  if (fs.existsSync("/var/lib/nginx")) await execute("mount", ["--types", "tmpfs", "tmpfs", "/var/lib/nginx"]);
-  if (isPlain()) {
-    // nginx's image has this link.
-    await execute("mount", ["--types", "tmpfs", "tmpfs", "/var/log/nginx"]);
-    fs.symlinkSync("/dev/stdout", "/var/log/nginx/access.log");
-  }
+export async function startProxy(program, check = loadPage) {
   const file = shipped(`examples/notifications/deploy/${config}`);
-  const child = start(program, ["-p", home, "-e", "stderr", "-c", file, "-g", "daemon off; user root; pid pid;"], { log: "nginx.log" });
-  await eventually("nginx serves the page", () => {
-    assert.equal(child.exitCode, null, logOf("nginx"));
-    return loadPage().then(() => true, () => false);
+  const args = config === CONFIGS.haproxy ? ["-W", "-db", "-f", file] : await prepareNginx(file);
+  const child = start(program, args, { log: "proxy.log" });
+  await eventually("the proxy serves", () => {
+    assert.equal(child.exitCode, null, logOf("proxy"));
+    return check().then(() => true, () => false);
   });
   return child;
 }
 
-/** Loads the page and its files through nginx, one after the other. Throws at the first failure. */
+/**
+ * Creates the folders that nginx writes to, and returns its arguments.
+ *
+ * @param {string} file
+ */
+async function prepareNginx(file) {
+  // conda-forge's build keeps its temporary files here.
+  fs.mkdirSync(join(home, "var/tmp/nginx"), { recursive: true });
+  // Debian's keeps them in a folder that belongs to another user.
+  if (fs.existsSync("/var/lib/nginx")) await execute("mount", ["--types", "tmpfs", "tmpfs", "/var/lib/nginx"]);
+  if (config === CONFIGS.plain) {
+    // nginx's image has this link.
+    await execute("mount", ["--types", "tmpfs", "tmpfs", "/var/log/nginx"]);
+    fs.symlinkSync("/dev/stdout", "/var/log/nginx/access.log");
+  }
+  return ["-p", home, "-e", "stderr", "-c", file, "-g", "daemon off; user root; pid pid;"];
+}
+
+/** Loads the page and its files through the proxy, one after the other. Throws at the first failure. */
 export async function loadPage() {
   const files = ["/", "/theme.css", "/page.js", "/exosphere.mjs"].map((path) => SITE + path);
   await execute("curl", ["--fail", "--fail-early", "--no-progress-meter", "--noproxy", "*", ...files]);
 }
 
 /**
- * Waits until a node is healthy, and nginx sends it clients. With fast failover, it gets backends too.
+ * Waits until a node is healthy, and the proxy sends it clients. With fast failover, it gets backends too.
  *
  * @param {Node} node
  */
@@ -192,14 +207,14 @@ export async function inService({ name, address, isHealthy }) {
     assert.ok(performance.now() < end, `${name} does not become healthy`);
     await sleep(250);
   }
-  await eventually(`nginx finds ${name}`, async () => {
+  await eventually(`the proxy finds ${name}`, async () => {
     for (const url of [`${SITE}/healthz`, `${CONTROL}/api/v1/publish`]) await (await fetch(url)).text();
-    return (isPlain() ? [8080] : [8080, 7080]).every((port) => logOf("nginx").includes(`node="${address}:${port}"`));
+    return (usesNames() ? [8080, 7080] : [8080]).every((port) => logOf("proxy").includes(`node="${address}:${port}"`));
   });
 }
 
 /**
- * Runs a recipe of the manual through nginx, with another event and other values. Throws if the recipe fails.
+ * Runs a recipe of the manual through the proxy, with another event and other values. Throws if the recipe fails.
  *
  * @param {"sh" | "python"} language
  * @param {string} event
@@ -215,6 +230,18 @@ async function runRecipe(language, event, replacements) {
   }
   const env = { ...process.env, NODES: CONTROL, TOKEN: tokenOf("PUBLISH"), no_proxy: "*" };
   await execute(language === "sh" ? "sh" : "python3", ["-c", recipe], { env });
+}
+
+/**
+ * Makes a backend's call with the options that the manual gives curl. Throws if that fails.
+ *
+ * @param {"remove" | "sign-out"} call
+ * @param {object} body
+ */
+export async function callByCurl(call, body) {
+  const options = /^curl (.*) http/m.exec(manual)[1].split(" ");
+  const request = ["-H", `Authorization: Bearer ${tokenOf("PUBLISH")}`, "-d", JSON.stringify(body)];
+  await execute("curl", [...options, "--noproxy", "*", ...request, `${CONTROL}/api/v1/${call}`]);
 }
 
 /** @type {(text: string) => Promise<void>} Notifies the user `ana`. */

@@ -1,20 +1,20 @@
-// Runs a shipped file for nginx through a rolling restart and a node that is gone, with 2,000 clients. The file for fast
-// failover also gets a frozen node.
+// Runs a shipped file for a proxy through a rolling restart, a node that is gone and a frozen node, with 2,000 clients.
+// With the plain file for nginx, only backends call during the freeze.
 // Meanwhile pages load, and the manual's recipes publish. None may fail, and each message arrives once.
 // A node that is frozen or gone may delay a call by 15 s. A restart has no such limit: its speed depends on the machine.
 //
-//   bash support/isolated.sh node drivers/script/deployment-under-load.mjs PROGRAM NGINX [--clients N] [--readers N] [--failover fast]
+//   bash support/isolated.sh node drivers/script/deployment-under-load.mjs PROGRAM PROXY [--clients N] [--readers N] [--failover fast|haproxy]
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import fs from "node:fs";
 import { readArguments, run, sleep, TIMEOUT, until } from "../../support/clients.mjs";
-import { CONTROL, inService, loadPage, logOf, notifyByPython, publishByCurl, serveNames, SITE, startNginx, startNode, tokenOf, useFastFailover } from "../../support/deployment.mjs";
+import { callByCurl, CONTROL, inService, loadPage, logOf, notifyByPython, publishByCurl, serveNames, SITE, startProxy, startNode, tokenOf, useFailover } from "../../support/deployment.mjs";
 import { eventually } from "../../support/processes.mjs";
 import { signInByQuery } from "../../support/signed-in.mjs";
 
 const { connect } = await import("../../../../src/server/script/exosphere.mjs");
-const { alone: [program, nginxProgram], named } = readArguments("PROGRAM NGINX", 2);
+const { alone: [program, proxyProgram], named } = readArguments("PROGRAM PROXY", 2);
 
 const CLIENTS = Number(named.clients ?? 2000);
 /** So many clients follow `TOPIC`. The others follow their own inbox, and get one message after each fault. */
@@ -30,12 +30,12 @@ const done = { page: [], curl: [], python: [] };
 /** @type {string[]} The faults that have delayed a call for too long. */
 const tooSlow = [];
 
-if (named.failover === "fast") useFastFailover();
+useFailover(named.failover);
 signInByQuery();
 await run(900_000, async () => {
   await serveNames();
   const nodes = await Promise.all(["node1", "node2", "node3"].map((name) => startNode(program, name)));
-  let nginx = await startNginx(nginxProgram);
+  let proxy = await startProxy(proxyProgram);
   for (const node of nodes) await inService(node);
   const inbox = await follow("ana", "@me");
   /** @type {string[][]} */
@@ -59,12 +59,14 @@ await run(900_000, async () => {
     }
   });
   await allHaveAll();
+  // haproxy logs this for a WebSocket that it closes because its node is down. A drain must keep its own pace.
+  assert.ok(!logOf("proxy").includes(" 101 D"), "the proxy has closed connections of a draining node");
 
-  if (named.failover === "fast") {
+  if (["fast", "haproxy"].includes(named.failover)) {
     await underLoad("frozen node", MAX_DELAY_MS, async () => {
       nodes[0].child.kill("SIGSTOP");
       await moreCalls(10);
-      await reload(nginx);
+      await reload(proxy);
       await moreCalls(20);
       // The node now reads calls that their backends have repeated elsewhere.
       nodes[0].child.kill("SIGCONT");
@@ -76,15 +78,15 @@ await run(900_000, async () => {
   await underLoad("name gone", MAX_DELAY_MS, async () => {
     await nodes[1].stop("SIGKILL");
     await moreCalls(10);
-    await reload(nginx);
+    await reload(proxy);
     await moreCalls(10);
   });
   await allHaveAll();
 
-  nginx.kill("SIGTERM");
-  await once(nginx, "exit");
-  nginx = await startNginx(nginxProgram);
-  await underLoad("nginx started without the name", MAX_DELAY_MS, () => moreCalls(10));
+  proxy.kill("SIGTERM");
+  await once(proxy, "exit");
+  proxy = await startProxy(proxyProgram);
+  await underLoad("proxy started without the name", MAX_DELAY_MS, () => moreCalls(10));
   await allHaveAll();
 
   await underLoad("name back", Infinity, async () => {
@@ -92,6 +94,8 @@ await run(900_000, async () => {
     await moreCalls(5);
   });
   await allHaveAll();
+
+  await removeDuringAFreeze(nodes[0]);
   assert.deepEqual(tooSlow, [], `calls took too long: ${tooSlow.join(", ")}`);
   return { clients: clients.length, deliveries: clients.flat().length + inbox.length };
 });
@@ -157,7 +161,7 @@ async function haveExactly(lists, wanted) {
  */
 async function underLoad(name, maxDelayMs, fault) {
   const slowestMs = { page: 0, curl: 0, python: 0 };
-  const logged = logOf("nginx").length;
+  const logged = logOf("proxy").length;
   /** @type {(kind: string, text: string) => Promise<void>} */
   const call = async (kind, text) => {
     const began = performance.now();
@@ -171,9 +175,30 @@ async function underLoad(name, maxDelayMs, fault) {
     for (const kind of Object.keys(CALLS)) calls.push(call(kind, `${name.replaceAll(" ", "-")}-${calls.length}`));
   } while (!(await Promise.race([ended, sleep(PACE_MS)])));
   await Promise.all(calls);
-  const retried = logOf("nginx").slice(logged).match(/POST \/api\/v1\/publish (?!200)/g) ?? [];
+  const retried = logOf("proxy").slice(logged).match(/POST \/api\/v1\/publish (?!200)/g) ?? [];
   console.log(JSON.stringify({ name, calls: calls.length, retries: retried.length, slowestMs }));
   if (Math.max(...Object.values(slowestMs)) > maxDelayMs) tooSlow.push(name);
+}
+
+/**
+ * Freezes the node that gets the calls of backends, and prints how long a removal and a sign-out take.
+ *
+ * @param {import("../../support/deployment.mjs").Node} node
+ */
+async function removeDuringAFreeze(node) {
+  await eventually("the node gets the calls of backends", async () => {
+    const logged = logOf("proxy").length;
+    await callByCurl("sign-out", { user: "nobody" });
+    return logOf("proxy").slice(logged).includes(`${node.address}:7080`);
+  });
+  node.child.kill("SIGSTOP");
+  const began = performance.now();
+  // A proxy that spreads the calls gives the frozen node one of three.
+  const threeTimes = (call, body) => [1, 2, 3].map(() => callByCurl(call, body));
+  await Promise.all([...threeTimes("remove", { user: "nobody", topic: TOPIC }), ...threeTimes("sign-out", { user: "nobody" })]);
+  const slowestMs = Math.round(performance.now() - began);
+  console.log(JSON.stringify({ name: "removals past a frozen node", slowestMs }));
+  if (slowestMs > MAX_DELAY_MS) tooSlow.push("removals");
 }
 
 /**
@@ -189,13 +214,13 @@ function moreCalls(count) {
 }
 
 /**
- * Reloads nginx, and waits for a new worker, which shows that nginx has accepted the file.
+ * Reloads the proxy, and waits for a new worker, which shows that the proxy has accepted the file.
  *
- * @param {import("node:child_process").ChildProcess} nginx
+ * @param {import("node:child_process").ChildProcess} proxy
  */
-async function reload(nginx) {
-  const workers = () => fs.readFileSync(`/proc/${nginx.pid}/task/${nginx.pid}/children`, "utf8").split(" ");
+async function reload(proxy) {
+  const workers = () => fs.readFileSync(`/proc/${proxy.pid}/task/${proxy.pid}/children`, "utf8").split(" ");
   const old = workers();
-  nginx.kill("SIGHUP");
-  await eventually("nginx has a new worker", () => workers().some((pid) => !old.includes(pid)));
+  proxy.kill(named.failover === "haproxy" ? "SIGUSR2" : "SIGHUP");
+  await eventually("the proxy has a new worker", () => workers().some((pid) => !old.includes(pid)));
 }

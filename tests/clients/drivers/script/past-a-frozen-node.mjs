@@ -1,19 +1,19 @@
-// One of three nodes freezes behind `nginx-fast-failover.conf`. Each node has clients of exosphere.js on each transport: some
-// push, some only read a busy topic, and some are idle. Further clients arrive during the freeze.
+// One of three nodes freezes behind `nginx-fast-failover.conf` or `haproxy.cfg`. Each node has clients of exosphere.js on each
+// transport: some push, some only read a busy topic, and some are idle. Further clients arrive during the freeze.
 //
 // Nothing may take longer than 15 s. After those 15 s, a client stays connected, and nothing of it takes longer than 5 s.
 // No message is lost or repeated, also once the node has thawed. The driver prints the longest waits of each transport.
 //
-//   bash support/isolated.sh node drivers/script/past-a-frozen-node.mjs PROGRAM NGINX [--seconds 30]
+//   bash support/isolated.sh node drivers/script/past-a-frozen-node.mjs PROGRAM PROXY [--seconds 30] [--failover haproxy]
 
 import assert from "node:assert/strict";
 import { readArguments, run, sleep, TIMEOUT, until, within } from "../../support/clients.mjs";
-import { inService, serveNames, SITE, startNginx, startNode, tokenOf, useFastFailover } from "../../support/deployment.mjs";
+import { inService, serveNames, SITE, startProxy, startNode, tokenOf, useFailover } from "../../support/deployment.mjs";
 import { eventually } from "../../support/processes.mjs";
 import { signInByQuery } from "../../support/signed-in.mjs";
 
 const { connect } = await import("../../../../src/server/script/exosphere.mjs");
-const { alone: [program, nginx], named } = readArguments("PROGRAM NGINX", 2);
+const { alone: [program, proxy], named } = readArguments("PROGRAM PROXY", 2);
 
 const FREEZE_MS = Number(named.seconds ?? 30) * 1000;
 const PAST_MS = 15_000;
@@ -77,20 +77,20 @@ class Device {
 /** @type {{ topic: string, text: string, at: number }[]} */
 const published = [];
 
-useFastFailover();
+useFailover(named.failover ?? "fast");
 signInByQuery();
 await run(FREEZE_MS + 10 * TIMEOUT, async () => {
   await serveNames();
   const nodes = await Promise.all(["node1", "node2", "node3"].map((name) => startNode(program, name)));
   const [victim, { address }] = nodes;
-  await startNginx(nginx);
+  await startProxy(proxy);
   for (const node of nodes) await inService(node);
   const devices = [];
   for (const transport of TRANSPORTS) {
     for (const role of ROLES) devices.push(...(await oneAtEachNode(transport, role)));
   }
   const everybody = () => Promise.all([publish(address, TOPIC), publish(address, "@me")]);
-  // A message has just arrived, so nginx's timeout begins with the freeze.
+  // A message has just arrived, so the proxy's timeout begins with the freeze.
   await everybody();
   await allArrives(devices);
 
@@ -108,7 +108,7 @@ await run(FREEZE_MS + 10 * TIMEOUT, async () => {
   await allArrives(devices).catch((error) => console.log(error.message));
   const faults = judge(devices, frozenAt);
 
-  // The node now reads the requests that nginx has given up.
+  // The node now reads the requests that the proxy has given up.
   victim.child.kill("SIGCONT");
   await eventually("all clients hear of the node's return", () => devices.every(({ client }) => client.nodes === nodes.length));
   await everybody();
@@ -136,7 +136,7 @@ async function oneAtEachNode(transport, role) {
   return [...byNode.values()];
 }
 
-/** @type {(address: string, topic: string) => Promise<void>} Publishes at a node, past nginx. `@me` is the idle user's inbox. */
+/** @type {(address: string, topic: string) => Promise<void>} Publishes at a node, past the proxy. `@me` is the idle user's inbox. */
 async function publish(address, topic) {
   const text = String(published.length);
   published.push({ topic, text, at: performance.now() });

@@ -6,7 +6,7 @@
 
 import assert from "node:assert/strict";
 import { readArguments, run, TIMEOUT } from "../../support/clients.mjs";
-import { CONTROL, inService, logOf, notifyByPython, SECRET, serveNames, SITE, startNginx, startNode, tokenOf, useFastFailover } from "../../support/deployment.mjs";
+import { CONTROL, inService, logOf, notifyByPython, SECRET, serveNames, SITE, startProxy, startNode, tokenOf, useFailover } from "../../support/deployment.mjs";
 import { eventually } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
@@ -18,11 +18,11 @@ const TRANSPORTS = ["websocket", "websocket", "websocket", "sse", "long-polling"
 /** @type {(role: Parameters<typeof tokenOf>[0]) => RequestInit} */
 const as = (role) => ({ headers: { Authorization: `Bearer ${tokenOf(role)}` } });
 
-if (named.failover === "fast") useFastFailover();
+useFailover(named.failover);
 await run(400_000, async () => {
   await serveNames();
   const survivors = await Promise.all(["node2", "node3"].map((name) => startNode(program, name)));
-  await startNginx(nginx);
+  await startProxy(nginx);
   const victim = await startNode(program, "node1");
   const browser = await launch(named);
   const page = await browser.newPage();
@@ -36,7 +36,7 @@ await run(400_000, async () => {
 
   const wanted = await killDuringACall(victim);
   // nginx must leave the repeat to the job, since it cannot know whether a message has a key.
-  assert.match(logOf("nginx"), /POST \/api\/v1\/publish 50[24]/);
+  assert.match(logOf("proxy"), /POST \/api\/v1\/publish 50[24]/);
 
   // A repeat would arrive before the next message of the node that has published it.
   for (const { name, address } of survivors) {
@@ -54,8 +54,8 @@ await run(400_000, async () => {
   for (const { child } of survivors) child.kill("SIGKILL");
   // nginx would quote a failed request in its error log.
   await eventually("a request fails", async () => (await fetch(`${SITE}/last?token=${SECRET}`)).status === 502);
-  await eventually("nginx logs the request", () => logOf("nginx").includes("GET /last 502"));
-  for (const name of ["nginx", "node1", "node2", "node3"]) assert.ok(!logOf(name).includes(SECRET), logOf(name));
+  await eventually("nginx logs the request", () => logOf("proxy").includes("GET /last 502"));
+  for (const name of ["proxy", "node1", "node2", "node3"]) assert.ok(!logOf(name).includes(SECRET), logOf(name));
 });
 
 /**
