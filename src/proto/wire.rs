@@ -118,6 +118,7 @@ mod kind {
     pub(super) const CLAIM_QUERY: u8 = 51;
     pub(super) const CLAIM_ANSWER: u8 = 52;
     pub(super) const DETOUR: u8 = 53;
+    pub(super) const GRACE_PERIODS: u8 = 54;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

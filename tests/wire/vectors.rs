@@ -104,6 +104,7 @@ pub(crate) fn encode(frame: &Frame) -> Encoded {
     match frame {
         Frame::Fleeting(message) => Encoded::fleeting(message),
         Frame::Goodbye => Encoded::goodbye(),
+        Frame::GracePeriods(periods) => Encoded::grace_periods(periods),
         Frame::Confirm => Encoded::confirm(),
         Frame::AnswersQueries => Encoded::answers_queries(),
         Frame::ClaimQuery(query) => Encoded::claim_query(query),
@@ -158,6 +159,7 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         ("report-behind", Frame::Report(report(2))),
         ("pull", Frame::Pull { origin: node(2), from: Seq::new(300) }),
         ("goodbye", Frame::Goodbye),
+        ("grace-periods", Frame::GracePeriods(vec![(session(1), 1_500)])),
         ("awaits", Frame::Awaits { topic: TopicName::parse("/a").ok(), is_awaited: true }),
         ("needs", Frame::Needs { all_messages: true }),
         ("tick", Frame::Tick(exosphere::proto::Tick::default())),

@@ -36,7 +36,7 @@ impl Core {
         self.reinstate_origins_in(&have);
         self.reinstate_origin(peer);
         self.replica.strip(&mut have); // Removes the retired nodes.
-        self.audiences.departures.handle_link(&have, &self.replica);
+        self.audiences.departures.handle_link(&have, &self.replica, now);
         // The peer may know that the messages which it is about to send are handled.
         let has_read_alone = !self.exclusives.is_empty() && self.peers.linked().is_empty();
         if has_read_alone && !self.sync.is_waiting() && !self.replica.applied().includes(&have) {
@@ -57,6 +57,10 @@ impl Core {
         self.peers.push_control(peer, Encoded::answers_queries());
         self.waits.handle_peers_changed(now);
         self.peers.push_control(peer, Encoded::tick(&self.disk.uptime.for_peer(now)));
+        let grace_periods = self.audiences.departures.grace_periods(&self.replica, now);
+        if !grace_periods.is_empty() {
+            self.peers.push_control(peer, Encoded::grace_periods(&grace_periods));
+        }
         DelayedConfirmation::handle_link_up(self, peer);
         self.handle_live(peer, now);
         self.watches.handle_nodes(&self.peers);
@@ -179,6 +183,10 @@ impl Core {
                 }
             }
             Frame::Goodbye => self.handle_node_lost(peer, Loss::Stopped, now),
+            Frame::GracePeriods(periods) => {
+                let grace = self.limits.presence_grace;
+                self.audiences.handle_grace_periods(&periods, &self.replica, grace, now);
+            }
             Frame::Released(released) => {
                 Takeover::of(self, released.session).handle_released(peer, released, now)
             }

@@ -55,6 +55,8 @@ pub enum Frame {
     Fleeting(Fleeting),
     /// The peer is shutting down gracefully.
     Goodbye,
+    /// The detached sessions that presence still lists on the peer, each with the milliseconds that it has left.
+    GracePeriods(Vec<(SessionId, u32)>),
     /// The peer has stored everything before this position.
     Have(Position),
     /// The peer opens the link.
@@ -157,6 +159,7 @@ impl Frame {
             kind::FLEETING => Self::Fleeting(read_fleeting(header, payload, is_text)?),
             kind::TICK => Self::Tick(header.read()?),
             kind::GOODBYE => Self::Goodbye,
+            kind::GRACE_PERIODS => Self::GracePeriods(header.read::<(_,)>()?.0),
             kind::ANSWERS_QUERIES => Self::AnswersQueries,
             kind::CLAIM_QUERY => Self::ClaimQuery(header.read()?),
             kind::CLAIM_ANSWER => Self::ClaimAnswer(header.read()?),

@@ -1,6 +1,6 @@
 //! The frames with which the owner of a session [asks its peers](crate::proto::pushing::fence) before it runs pushes.
 //! Both name their sender and their receiver, so that a third node can pass them on. A detour does that for other
-//! frames.
+//! frames. The frame that passes presence's grace periods to a new peer is here too.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -66,5 +66,10 @@ impl Encoded {
     /// Encodes the answer to a query.
     pub fn claim_answer(answer: &ClaimAnswer) -> Self {
         Head::new(kind::CLAIM_ANSWER).array(answer).end()
+    }
+
+    /// Encodes the detached sessions that presence still lists, each with the milliseconds that it has left.
+    pub fn grace_periods(periods: &[(SessionId, u32)]) -> Self {
+        Head::new(kind::GRACE_PERIODS).array(&(periods,)).end()
     }
 }

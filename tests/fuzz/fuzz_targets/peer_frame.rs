@@ -40,6 +40,7 @@ fuzz_target!(|data: &[u8]| {
 fn check(bytes: &Bytes, frame: &Frame) {
     let again = match frame {
         Frame::Goodbye => Encoded::goodbye(),
+        Frame::GracePeriods(periods) => Encoded::grace_periods(periods),
         Frame::Confirm => Encoded::confirm(),
         Frame::ClaimQuery(query) => Encoded::claim_query(query),
         Frame::ClaimAnswer(answer) => Encoded::claim_answer(answer),

@@ -209,6 +209,7 @@ fn is_incidental(frame: &Frame) -> bool {
         Frame::AnswersQueries
             | Frame::Awaits { .. }
             | Frame::Confirm
+            | Frame::GracePeriods(_)
             | Frame::Needs { .. }
             | Frame::Report(_)
             | Frame::Tick(_)

@@ -1,7 +1,10 @@
 //! Presence does not depend on when a node is first asked.
 
 use super::*;
-use crate::{id::Principal, proto::Detachment};
+use crate::{
+    id::Principal,
+    proto::{Detachment, TailLimits},
+};
 
 fn count(nodes: &mut Nodes, id: u64) -> usize {
     let now = nodes.now;
@@ -62,6 +65,36 @@ fn a_node_that_is_first_asked_during_the_grace_lists_the_person() {
         nodes.start(4);
         assert_eq!([1, 2, 3, 4].map(|id| count(&mut nodes, id)), [0; 4], "{way}");
     }
+}
+
+#[test]
+fn a_new_node_inherits_the_rest_of_each_grace_period() {
+    let step = Duration::from_secs(1);
+    // The nodes keep no operations that all have, so a new node needs a snapshot.
+    let tail = TailLimits { stable_ops: 0, ..TailLimits::default() };
+    let mut nodes = Nodes::new([]);
+    for id in [1, 2] {
+        nodes.add(Core::new(NodeId::from_bits(id), CoreLimits { tail, ..CoreLimits::default() }));
+    }
+    // Bob's grace period ends at second 5, and Ana's at second 8.
+    for (bits, name) in [(1, "bob"), (2, "ana")] {
+        let (session, now) = (SessionId::from_bits(bits), nodes.now);
+        let holder = Holder { principal: Principal::new(name).ok(), ..Holder::default() };
+        let key = nodes.get(1).attach(None, session, "/a", &holder, now).key;
+        nodes.get(1).join(session, &topic(), now).unwrap();
+        nodes.get(1).detach(key, Detachment::Lost, 60 * step, now);
+        nodes.settle();
+        nodes.pass(3 * step, step);
+    }
+    // Node 3 is first asked after it has joined, and node 4 before.
+    nodes.start(3);
+    let mut early = Core::new(NodeId::from_bits(4), CoreLimits::default());
+    early.enter_audience(Some(&topic()), nodes.now);
+    nodes.add(early);
+    nodes.pass(step, step / 10);
+    assert_eq!([1, 2, 3, 4].map(|id| count(&mut nodes, id)), [1; 4]);
+    nodes.pass(step, step);
+    assert_eq!([1, 2, 3, 4].map(|id| count(&mut nodes, id)), [0; 4]);
 }
 
 #[test]

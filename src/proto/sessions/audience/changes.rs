@@ -39,6 +39,7 @@ impl Audiences {
         let add = |session: &SessionRecord| {
             let seen = seen_session(replica, session, grace, now);
             self.update_member(key, &seen, now);
+            self.apply_inherited_grace(key, &seen, now);
         };
         match topic.map(|name| replica.topics().by_name(name)) {
             None => replica.sessions().for_each(add),
@@ -81,6 +82,43 @@ impl Audiences {
         self.merge_due_attributes(replica, now);
     }
 
+    /// Takes over the grace periods that a peer reports, each with the milliseconds that it has left. The replica may
+    /// get these sessions before or after this call.
+    pub(in crate::proto) fn handle_grace_periods(
+        &mut self,
+        periods: &[(SessionId, u32)],
+        replica: &Replica,
+        grace: Duration,
+        now: Instant,
+    ) {
+        if !self.departures.is_new_node(grace, now) {
+            return; // A peer that has noticed a departure late must not bring the person back here.
+        }
+        for &(session, left_ms) in periods {
+            let left = Duration::from_millis(u64::from(left_ms)).min(grace);
+            self.departures.inherit(session, now + left);
+            if replica.session(session).is_some_and(|record| record.presence != Presence::Attached)
+            {
+                self.handle_change(&Change::Detached(session), replica, grace, now);
+            }
+        }
+    }
+
+    /// Lists the person of a detached session for the rest of its inherited grace period, if it has one. The session
+    /// must belong to the audience. A person who stays at least that long anyway is left alone.
+    fn apply_inherited_grace(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
+        let Some(end) = self.departures.inherited_end(seen.session) else { return };
+        let leaves_at = end.min(seen.leaves_at);
+        let person = self.get(key).and_then(|audience| audience.people.get(&seen.identity));
+        let stays = person.is_some_and(|person| person.leaves_at.is_none_or(|at| at >= leaves_at));
+        if seen.is_attached || leaves_at <= now || stays {
+            return;
+        }
+        let before = SeenSession { is_attached: true, leaves_at, ..seen.clone() };
+        self.update_member(key, &before, now);
+        self.remove_member(key, &before, now);
+    }
+
     /// Updates an audience with a session that belongs to it.
     fn update_member(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
         let is_member = true;
@@ -106,11 +144,16 @@ impl Audiences {
         let seen = seen_session(replica, session, grace, now);
         if let Some(cluster) = self.find(None) {
             self.update_member(cluster, &seen, now);
+            self.apply_inherited_grace(cluster, &seen, now);
             self.schedule_attribute_rebuild(cluster, &seen, now);
         }
         for topic in topics.iter().filter_map(|&key| replica.topics().try_get(key)) {
             if let Some(key) = self.find(Some(&topic.name)) {
-                self.update(key, &seen, is_in(topic, id), now);
+                let is_member = is_in(topic, id);
+                self.update(key, &seen, is_member, now);
+                if is_member {
+                    self.apply_inherited_grace(key, &seen, now);
+                }
                 self.schedule_attribute_rebuild(key, &seen, now);
             }
         }

@@ -1,5 +1,8 @@
 //! The sessions that have gone within the grace time. The replica no longer shows them as present, so an audience that
 //! is built now finds them here.
+//!
+//! A snapshot does not say when a session was detached. So each new link carries the rest of these grace periods, and
+//! a node that has just started *inherits* them.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,12 +15,15 @@ use super::{
     changes::{is_in, seen_session},
 };
 use crate::{
-    id::{NodeId, TopicName},
+    id::{NodeId, SessionId, TopicName},
     proto::{Op, Position, Presence, Replica},
 };
 
 /// How many pairs of a session and a topic are remembered. At the limit, the oldest is forgotten.
 const MAX_DEPARTURES: usize = 65_536;
+
+/// How many grace periods a node sends to a peer, and how many it inherits. Further sessions get none on a new node.
+const MAX_INHERITED: usize = 16_384;
 
 /// A topic, or `None` for the whole cluster, and a running number.
 type Key = (Option<TopicName>, u64);
@@ -30,11 +36,22 @@ pub(in crate::proto) struct RecentDepartures {
     last_number: u64,
     /// What peers had when their links began. These operations may be of any age.
     backlog: Position,
+    first_link_at: Option<Instant>,
+    /// When the grace periods end that peers have reported.
+    inherited: BTreeMap<SessionId, Instant>,
+    /// When the last of those ends.
+    inherited_until: Option<Instant>,
 }
 
 impl RecentDepartures {
     /// Notes a new link to a peer that has stored `have`.
-    pub(in crate::proto) fn handle_link(&mut self, have: &Position, replica: &Replica) {
+    pub(in crate::proto) fn handle_link(
+        &mut self,
+        have: &Position,
+        replica: &Replica,
+        now: Instant,
+    ) {
+        self.first_link_at.get_or_insert(now);
         self.backlog.merge(have);
         replica.strip(&mut self.backlog);
     }
@@ -83,6 +100,15 @@ impl RecentDepartures {
         *self = Self::default();
     }
 
+    /// Remembers a peer's report that the grace period of `session` ends at `until`.
+    pub(super) fn inherit(&mut self, session: SessionId, until: Instant) {
+        if self.inherited.len() < MAX_INHERITED {
+            let known = self.inherited.entry(session).or_insert(until);
+            *known = until.max(*known);
+            self.inherited_until = self.inherited_until.max(Some(until));
+        }
+    }
+
     /// Forgets the departed sessions whose grace time is over, and the oldest ones beyond `MAX_DEPARTURES`.
     pub(super) fn expire(&mut self, now: Instant) {
         while let Some((_, key)) = self
@@ -91,6 +117,37 @@ impl RecentDepartures {
         {
             self.sessions.remove(&key);
         }
+        if self.inherited_until.take_if(|until| *until <= now).is_some() {
+            self.inherited.clear();
+        }
+    }
+
+    /// Returns the detached sessions that are within their grace period, each with the milliseconds that it has left.
+    pub(in crate::proto) fn grace_periods(
+        &self,
+        replica: &Replica,
+        now: Instant,
+    ) -> Vec<(SessionId, u32)> {
+        let mut ends = self.inherited.clone();
+        for seen in self.of(None) {
+            ends.insert(seen.session, seen.leaves_at);
+        }
+        let periods = ends.into_iter().filter_map(|(id, until)| {
+            let is_detached = replica.session(id)?.presence != Presence::Attached;
+            let left_ms = u32::try_from(until.saturating_duration_since(now).as_millis()).ok()?;
+            (is_detached && left_ms > 0).then_some((id, left_ms))
+        });
+        periods.take(MAX_INHERITED).collect()
+    }
+
+    /// Returns whether this node has joined so recently that a grace period from before that may still last.
+    pub(super) fn is_new_node(&self, grace: Duration, now: Instant) -> bool {
+        self.first_link_at.is_some_and(|at| now < at + grace)
+    }
+
+    /// Returns when the grace period of a session ends, if a peer has reported one.
+    pub(super) fn inherited_end(&self, session: SessionId) -> Option<Instant> {
+        self.inherited.get(&session).copied()
     }
 
     /// Returns the sessions that have left a topic, or the whole cluster, the earliest first.
