@@ -204,13 +204,19 @@ incidents! {
     StateLoads, "state_loads": "clients wait too long for their states: raise `Builder::state_loads`, or share loads \
         with `Versioned::same_for_all`";
     StateChecks, "state_checks": "the checks of states fall behind, so unpublished changes show late: give them a cheap \
-        query and a longer interval with `Builder::state_version`, or raise `Builder::state_loads`";
+        query and a longer interval with `Channel::version` (`Builder::state_version` without an `App`), or raise \
+        `Builder::state_loads`";
     Events, "events": "dropped events for operators, because too many came at once: use the metrics for counts";
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advice_for_late_checks_names_the_setting_of_a_channel() {
+        assert!(Incident::StateChecks.texts().1.contains("`Channel::version`"));
+    }
 
     #[test]
     fn each_incident_is_logged_at_once_and_then_once_a_minute_with_its_count() {

@@ -38,7 +38,8 @@ const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pauses before a guard that could not decide is asked again.
 pub(super) const GUARD_BACKOFF: Backoff = Backoff::from_millis(125, 2_000);
 
-const NOT_OPEN: &str = "no client may subscribe to this topic: cover it with `Builder::authorize`";
+const NOT_OPEN: &str =
+    "no client may subscribe to this topic: cover it with `App::channel` or `Builder::authorize`";
 
 impl ClusterLookup {
     /// Asks the gate whether a client may use the channel `topic`. Refuses a topic that no guard covers. If the channel

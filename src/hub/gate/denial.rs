@@ -326,7 +326,8 @@ impl Cause {
                  add `Builder::authorize` for this route, which then decides instead",
             ),
             Self::MessageRate | Self::ByteRate | Self::SessionRate | Self::TopicRate => Some(
-                "if the client behaves as intended, raise `Builder::rate_limit` for this route",
+                "if the client behaves as intended, raise `Channel::rate` for a channel of an `App`, \
+                 or `Builder::rate_limit` for the path at which clients connect",
             ),
             Self::Sessions => Some("raise `Limits::sessions` on all nodes"),
             Self::Topics => Some("raise `Limits::topics` on all nodes"),

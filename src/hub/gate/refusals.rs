@@ -248,6 +248,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_advice_for_a_rate_names_the_setting_of_a_channel() {
+        for cause in [Cause::MessageRate, Cause::ByteRate, Cause::TopicRate] {
+            assert!(cause.advice().unwrap().contains("`Channel::rate`"));
+        }
+    }
+
+    #[test]
     fn the_first_refusal_is_logged_and_then_one_line_in_ten_seconds() {
         let start = clock::now();
         let mut count = Count::default();

@@ -57,7 +57,8 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
         if let Some(messages) = evictions.update_total(evicted, WARN_EVERY, clock::now()) {
             warn!(
                 messages,
-                "history was dropped to make room: raise `Limits::topics` or `Limits::logs_bytes`, or tighten `Builder::rate_limit`"
+                "history was dropped to make room: raise `Limits::topics` or `Limits::logs_bytes`, or tighten \
+                 `Channel::rate` or `Builder::rate_limit`"
             );
         }
         let evicted = hub.read(|core| core.replica().evicted_keys());
