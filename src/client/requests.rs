@@ -48,8 +48,12 @@ const MAX_REDIRECTS: usize = 5;
 /// How long a request may be silent once the client has lost its node.
 const AFTER_LOSS: Duration = Duration::from_secs(1);
 
-/// After this time, a read whose answer has not begun is sent again. Each further wait is twice as long.
-const SECOND_READ_AFTER: Duration = Duration::from_secs(4);
+/// After this time, a read whose answer has not begun is sent again.
+const SECOND_READ_AFTER: Duration = Duration::from_secs(2);
+
+/// How many repeats of a read wait for `SECOND_READ_AFTER`. Each further wait is twice as long as the last, which
+/// bounds the requests to a slow database.
+const EVEN_REPEATS: u32 = 3;
 
 /// A node or a proxy, and the credentials that the client presents there.
 #[derive(Debug)]
@@ -136,6 +140,7 @@ impl<'a> HttpReader<'a> {
         };
         let mut attempts = FuturesUnordered::from_iter([attempt()]);
         let mut wait = SECOND_READ_AFTER;
+        let mut repeats = 0;
         loop {
             if let Ok(Some((answer, progress_at))) = timeout(wait, attempts.next()).await {
                 if let (Err(_), Some(progress_at)) = (&answer, progress_at) {
@@ -146,7 +151,10 @@ impl<'a> HttpReader<'a> {
             if !has_answer_begun.load(Relaxed) {
                 attempts.push(attempt());
             }
-            wait *= 2;
+            repeats += 1;
+            if repeats >= EVEN_REPEATS {
+                wait *= 2;
+            }
         }
     }
 }

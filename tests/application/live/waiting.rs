@@ -4,7 +4,7 @@ use std::{
     future::pending,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::SeqCst},
+        atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
     },
     time::Duration,
 };
@@ -87,26 +87,26 @@ fn a_guard_that_returns_retry_keeps_a_call_waiting_for_a_limited_time() {
 
 #[test]
 fn a_load_that_gets_no_answer_is_sent_again_within_seconds() {
-    /// Holds up one request, as a frozen node behind a balancer does.
-    async fn sign_in(State(hangs_once): State<Flag>) -> Result<Principal> {
-        if hangs_once.swap(false, SeqCst) {
+    /// Holds up so many requests, as frozen nodes behind a balancer do.
+    async fn sign_in(State(to_hang): State<Arc<AtomicU32>>) -> Result<Principal> {
+        if to_hang.load(SeqCst) > 0 {
+            to_hang.fetch_sub(1, SeqCst);
             pending::<()>().await;
         }
         Ok(Principal::new("ana")?)
     }
-    let hangs_once = Flag::default();
+    let to_hang = Arc::new(AtomicU32::new(0));
     let counter = Channel::new(anyone).load(async || Ok(Versioned::new(1, 7)));
-    let app =
-        App::with_state(Arc::clone(&hangs_once)).sign_in(sign_in).channel("/counter", counter);
+    let app = App::with_state(Arc::clone(&to_hang)).sign_in(sign_in).channel("/counter", counter);
     let cluster = Cluster::builder(1).mount(app).start().unwrap();
     cluster.run(async {
         let ana = cluster.connect(0, "/live").await.unwrap();
-        hangs_once.store(true, SeqCst);
+        to_hang.store(2, SeqCst);
 
         let loading = async { ana.shared_state::<u32>("/counter").await.unwrap() };
         let counter = tokio::time::timeout(6 * SECOND, loading).await.unwrap();
 
-        assert!(!hangs_once.load(SeqCst));
+        assert_eq!(to_hang.load(SeqCst), 0);
         assert_eq!(counter.current().unwrap(), 7);
     });
 }
