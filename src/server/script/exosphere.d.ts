@@ -267,9 +267,9 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
    */
   onFleeting?(message: Fleeting, info: FleetingInfo): void;
   /**
-   * Called when the nodes dropped messages for this client because a limit was reached. Also called when the node
-   * cannot tell whether messages were lost. This can happen after a topic's entire history has expired, because nodes
-   * remember only the last 4,096 expired topics.
+   * Called when this client may have missed messages, for example because a limit was reached, or because all nodes
+   * have restarted. Also called when the node cannot tell whether messages were lost. This can happen after a topic's
+   * entire history has expired, because nodes remember only the last 4,096 expired topics.
    */
   onGap?(gap: Gap): void;
   /**

@@ -33,6 +33,10 @@ export class Cluster {
   /** How long the guard takes, and whether it fails. */
   guardMs = 0;
   isGuardFailing = false;
+  /** How long a handler takes. */
+  handlerMs = 0;
+  /** The topics that keep their last value. */
+  valued = new Set();
   /** The topics whose guard fails while the others work, each with how long that takes. */
   failing = new Map();
   isApp = false;
@@ -70,7 +74,7 @@ export class Cluster {
   publish(topic, message, key = undefined, fields = {}) {
     const { now } = this.#clock;
     if (key !== undefined && this.log(topic).some(({ cause, keyed }) => cause === key && keyed > now - KEY_KEPT_MS)) return;
-    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message, order: String(this.#count).padStart(32, "0"), ...(key !== undefined && { cause: key, keyed: now }), ...fields };
+    const frame = { id: `${this.#dice.pick(["a1", "b2"])}-${++this.#count}`, topic, message, order: String(this.#count).padStart(32, "0"), ...(key !== undefined && { cause: key, keyed: now }), ...(this.valued.has(topic) && { value: true }), ...fields };
     this.log(topic).push(frame);
     for (const session of this.#sessions.values()) if (session.topics.has(topic)) this.#queue(session, frame);
   }
@@ -372,6 +376,7 @@ export class Cluster {
     }
     const [, topic, text] = envelope ? /^t(.*)\n([^]*)$/.exec(envelope) : [null, "/live", message];
     const isCall = this.isApp && envelope !== undefined;
+    if (this.handlerMs > 0) await this.#clock.sleep(this.handlerMs);
     if (isCall && this.#isFailing(topic)) return this.#refuse(session, { id, topic, text }, "try again", UNAVAILABLE);
     const refused = envelope && (await this.#admitPush(session, topic));
     if (refused) return this.#refuse(session, { id, topic, text }, refused, this.#coded(BANNED));
@@ -434,7 +439,8 @@ export class Cluster {
     const own = name === "@me" ? { readonly: "only the application sends to a user" } : {};
     if (before) return () => ({ topic: name, ...own, history: this.#page(topic, history, before) });
     const kept = !this.unkept.has(topic) || undefined;
-    const from = kept && position ? numberOf(position) : this.#count + 1;
+    const value = this.valued.has(topic) ? this.log(topic).at(-1) : undefined;
+    const from = kept && position ? numberOf(position) : value ? numberOf(value.id) : this.#count + 1;
     const isHad = ({ id }) => numberOf(id) < from || seen.some((last) => last.slice(0, 2) === id.slice(0, 2) && numberOf(id) <= numberOf(last));
     session.channels.add(topic);
     if (!session.topics.has(topic)) {

@@ -2,7 +2,7 @@
 //
 // The rules:
 // - soon: a page that knows of a break is back within 5 s if one of its URLs leads to a ready node. One that pushes or
-//   becomes visible notices a dead line within 10 s.
+//   becomes visible notices a dead line within 10 s. So does one that waits for an answer.
 // - written: what the user has written is handled once and in order, or the page is told. With `persist`, that also
 //   holds for a page that is gone.
 // - once: a page gets each message once and in order, or a gap. A new tab beside an open one gets no old message.
@@ -116,6 +116,7 @@ export class Journey {
       "a tunnel": [2, () => this.#hit(() => line.set("dead"))],
       "only the way back dies": [1, () => this.#hit(() => line.deafen())],
       "the connections die, and the line works": [1, () => this.#hit(() => line.killConnections())],
+      "the connections die while a handler runs": [3, (page) => this.#dieDuringChange(page)],
       "the line is down": [1, () => line.set("down")],
       "the line is back": [5, () => line.set(null)],
       "the page becomes visible": [2, (page) => (page.fire("visibilitychange"), this.#expectTest(page))],
@@ -213,15 +214,27 @@ export class Journey {
     page.fire("visibilitychange");
   }
 
-  #write(page) {
+  #write(page, kind = this.dice.pick(["path", "channel", "change"])) {
     const text = `write ${this.#writes.length}`;
     const write = { page, text, error: undefined, loadedAt: page.loadedAt, isUnnamed: page.isFirstVisit && page.knows === undefined };
-    const kind = this.dice.pick(["path", "channel", "change"]);
     this.say(`  ${text} as a ${kind}`);
     this.#writes.push(write);
     const sent = { path: () => page.client.push(text), channel: () => page.room.push(text), change: () => page.board.change(text) }[kind]();
     sent.then(() => (write.isDone = true), (error) => (write.error = error.message));
     this.#expectTest(page);
+    return write;
+  }
+
+  /** The node has acknowledged the change by then, so only its missing answer shows that something is wrong. */
+  #dieDuringChange(page) {
+    const { clock, cluster } = this;
+    cluster.handlerMs = 1000;
+    const write = this.#write(page, "change");
+    clock.after(500, () => {
+      cluster.handlerMs = 0;
+      this.#hit(() => this.line.killConnections());
+      if (!write.isDone && write.error === undefined) clock.after(1, () => this.#expectTest(page));
+    });
   }
 
   /** A page that is connected must get a message within the limit, or begin another connection. */

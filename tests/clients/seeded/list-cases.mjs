@@ -16,6 +16,23 @@ export const LIST_CASES = {
     assert.equal(list.state?.length, 3);
   },
 
+  async "a load that meets frozen nodes three times is done after 6 s, and a slow one is repeated ever less often"(world) {
+    const { cluster, clock } = world;
+    const { follow } = await openList(world, 3);
+    const [serve, askedAt] = [cluster.request.bind(cluster), []];
+    let lost = 3;
+    cluster.request = (request, to) => (request.query.has("X-Exosphere-State") && askedAt.push(clock.now) <= lost ? () => {} : serve(request, to));
+    const list = follow(50);
+    await clock.pass(6500);
+    assert.equal(list.state?.length, 3);
+    list.close();
+    askedAt.length = 0;
+    lost = Infinity;
+    follow(50);
+    await clock.pass(24_000);
+    assert.deepEqual(askedAt.map((at) => Math.round((at - askedAt[0]) / 1000)), [0, 2, 4, 6, 10, 18]);
+  },
+
   async "the reducer of a call reports its error once, and the change is still made"({ open, clock }) {
     const { client } = await open();
     const errors = [];

@@ -1,7 +1,8 @@
 // The cases that `cases.mjs` runs on each transport: other nodes, slow lines, and requests that fail.
 
 import assert from "node:assert/strict";
-import { BOARD, reduce } from "./board.mjs";
+import { watch } from "./app.mjs";
+import { BOARD, reduce, REDUCERS } from "./board.mjs";
 
 const LONG = "x".repeat(1_048_000);
 
@@ -108,6 +109,59 @@ export const ON_EACH_TRANSPORT = {
     client.push("small");
     await clock.pass(5100);
     assert.deepEqual([client.state, client.error.message], ["reconnecting", "the node is silent; trying again"]);
+  },
+
+  async "a node that freezes while it owes an answer is noticed within 10 s, and another one answers"(world) {
+    const { open, clock, cluster, line } = world;
+    cluster.isApp = true;
+    cluster.setNodes(["http://site", "http://site:2"]);
+    const uses = {
+      call: ({ room }) => room.call("ping"),
+      change: ({ list }) => list.change("add", "a"),
+      subscribe: ({ client }) => client.subscribe("/project/b").ready,
+      history: ({ room }) => room.history(),
+    };
+    for (const [name, use] of Object.entries(uses)) {
+      for (const frozenAfterMs of [400, 4500]) {
+        line.hosts = {};
+        Object.assign(cluster, { handlerMs: 0, guardMs: 0 });
+        const { client, unload, hellos } = await open();
+        const [room, list] = [client.subscribe("/project/a"), client.follow(BOARD, REDUCERS)];
+        await clock.pass(1000);
+        cluster[["call", "change"].includes(name) ? "handlerMs" : "guardMs"] = frozenAfterMs + 500;
+        const outcome = watch(world, use({ client, room, list }));
+        await clock.pass(frozenAfterMs / 2);
+        cluster.publish("/live", "a sign of life");
+        await clock.pass(frozenAfterMs / 2);
+        cluster.guardMs = 0;
+        line.setHost("site", "dead");
+        await clock.pass(10_000);
+        assert.ok(client.state === "reconnecting" || hellos.length === 2, `${name} after ${frozenAfterMs} ms`);
+        await clock.pass(5000);
+        assert.deepEqual([name, outcome.isSettled, outcome.error], [name, true, undefined]);
+        unload();
+      }
+    }
+  },
+
+  async "the history of the path is read at another node if the page's own is frozen"(world) {
+    world.cluster.setNodes(["http://site", "http://site:2"]);
+    const { client } = await world.open();
+    world.line.setHost("site", "dead");
+    const page = watch(world, client.history());
+    await world.clock.pass(11_000);
+    assert.deepEqual(page.answer?.messages, []);
+  },
+
+  async "a slow handler causes no reconnect, and the page is quiet after its answer"(world) {
+    const { open, clock, cluster, line } = world;
+    Object.assign(cluster, { isApp: true, handlerMs: 28_000 });
+    const { client, hellos } = await open();
+    const call = watch(world, client.subscribe("/project/a").call("ping"));
+    await clock.pass(30_000);
+    const { up } = line.sent;
+    await clock.pass(60_000);
+    assert.deepEqual([call.answer, hellos.length, line.sent.up - up], [null, 1, 0]);
   },
 
   async "a line that dies while idle is noticed within 35 s"({ open, clock, cluster, line }) {

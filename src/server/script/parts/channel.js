@@ -56,25 +56,30 @@ export class Channel {
   #joinedSession = null;
   /** @type {SubscribeEntry[]} The request entries whose outcomes are still awaited. */
   #entries = [];
-  /** The node's last outcome: the topic of "@me", why the client may not push, and whether the application has joined. */
-  #lastOutcome = { name: undefined, readonly: undefined, joined: false };
+  /** @type {{ name?: string, readonly?: string, joined?: boolean }} The node's last outcome: the topic of "@me", why the client may not push, and whether the application has joined. */
+  #lastOutcome = {};
   #renewedAt = -Infinity;
   #timer = undefined;
   #wake = () => {};
   #channels;
+  #outbox;
   /** @type {import("../exosphere.js").Presence | null} */
   presence = null;
+  /** @type {string[] | undefined} The principals whose presence the application watches. Undefined means everybody. */
+  watched;
   /** @type {{ offset: ReadOffset, causes: import("./inbox.js").Cause[] } | null} Where the previous page load has stopped. */
   saved = null;
 
   /**
    * @param {string | null} name
    * @param {import("./channels.js").Channels} channels
+   * @param {import("./postman.js").Postman} postman
    */
-  constructor(name, channels) {
+  constructor(name, channels, postman) {
     this.name = name;
     this.#channels = channels;
-    this.guardFailures = new GuardFailures(() => channels.connectionId, (refusal) => this.#handleStall(refusal));
+    this.#outbox = postman.outbox;
+    this.guardFailures = new GuardFailures(() => postman.connectionId, (refusal) => this.#handleStall(refusal));
   }
 
   get listeners() {
@@ -147,7 +152,7 @@ export class Channel {
    * @param {Error} [why] The error for all these pushes, if the channel accepts none.
    */
   flush(why = this.#channels.oldNodeError()) {
-    const { outbox } = this.#channels;
+    const outbox = this.#outbox;
     const { readonly } = this.#lastOutcome;
     const isIn = (/** @type {any} */ { subscription }, /** @type {string} */ phase) => subscription?.channel === this && subscription.listener.phase === phase;
     const isDecided = (/** @type {any} */ push) => isIn(push, "open") || isIn(push, "ended") || (isIn(push, "gone") && !this.isDue);
@@ -176,6 +181,17 @@ export class Channel {
     const finish = () => void (frame.gap === undefined && segment.last.tryAdvance({ id: frame.id, topic: this.name ?? frame.topic }));
     const waits = listeners.map((listener) => this.#listeners.has(listener) && listener.phase !== "new" && listener.enqueue(frame));
     return waits.some(Boolean) ? Promise.all(waits).then(finish) : finish();
+  }
+
+  /** @param {import("../exosphere.js").Presence} presence */
+  handlePresence({ topic, count, people }) {
+    const { watched } = this;
+    const isWatched = (/** @type {any} */ { principal }) => watched?.includes(principal) ?? true;
+    // Nodes of earlier versions ignore the watch list. For a large topic they send only a total, which is of no use here.
+    if (this.isLeaving || (watched !== undefined && people === null)) return;
+    const shown = people?.filter(isWatched) ?? null;
+    const presence = (this.presence = { topic, count: watched === undefined ? count : shown.length, people: shown });
+    for (const listener of this.listeners) if (listener.phase !== "gone") listener.handlePresence(presence, isWatched);
   }
 
   /**
@@ -221,6 +237,8 @@ export class Channel {
     }
     const isRefused = error !== undefined && !again;
     if (segment.position === null && (isRefused || position !== undefined)) this.#forwardToPath(isRefused || this.#listeners.size === 0);
+    // A refused channel has no presence of its own. The page may have subscribed to the client's path by mistake.
+    if (segment.position === null && isRefused && joined && this.presence !== null) this.#channels.own.handlePresence(this.presence);
     if (isRefused) return void this.end(readRefusal(error, outcome));
     // A deferred decision may outlast another credential, so only a success allows the next renewal.
     if (error === undefined) this.#renewedAt = -Infinity;
@@ -243,7 +261,7 @@ export class Channel {
       listener.start ??= position;
       if (refused !== undefined && (listener.history > 0 || listener.options.onPresence)) listener.fail(new Refusal(refused));
       if (!this.#listeners.has(listener)) continue;
-      listener.open();
+      listener.open(history);
       if (listener.presence === null && this.presence !== null && this.#listeners.has(listener)) listener.handlePresence(this.presence);
     }
     this.flush();
@@ -339,7 +357,7 @@ export class Channel {
   reset() {
     for (const listener of [...this.#listeners, ...this.#ended]) listener.reset();
     if (this.name !== null) for (const listener of this.#listeners) listener.phase = "new";
-    this.#lastOutcome = { name: undefined, readonly: undefined, joined: false };
+    this.#lastOutcome = {};
     this.saved = this.presence = null;
     this.guardFailures.end();
     if (this.#state === "dormant") this.leave();
@@ -375,7 +393,7 @@ export class Channel {
    * @param {Refusal} refusal
    */
   #handleStall(refusal) {
-    this.#channels.outbox.rejectWaiting(this.name, refusal);
+    this.#outbox.rejectWaiting(this.name, refusal);
     for (const listener of this.listeners) {
       if (["new", "behind"].includes(listener.phase) && this.guardFailures.tryMarkNotified(listener)) listener.reportStall(refusal);
     }

@@ -1,7 +1,7 @@
 // The channels of a client. `proto/wire/channels.rs` describes the requests and their outcomes.
 
 import { Channel } from "./channel.js";
-import { AdaptiveTimeout, bytesOf, fromUtf8, now, parseOrText, readMessage, sleep, toUtf8, withTimeout } from "./common.js";
+import { AdaptiveTimeout, binaryOf, bodyOf, checkLimit, fromUtf8, now, parseOrText, readMessage, sleep, toUtf8, withTimeout } from "./common.js";
 import { ConnectionError, readRefusal, Refusal, TimeoutError } from "./errors.js";
 import { writeCall } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
@@ -43,17 +43,11 @@ export class Channels {
   /** @param {import("./postman.js").Postman} postman */
   constructor(postman) {
     this.#postman = postman;
-    this.outbox = postman.outbox;
     /** The client's own path, and its listener. */
-    this.own = new Channel(null, this);
+    this.own = new Channel(null, this, postman);
     this.path = new Listener(postman, null, {});
     this.own.add(this.path);
     this.path.phase = "open";
-  }
-
-  /** A number that grows with each connection of the client. */
-  get connectionId() {
-    return this.#postman.connectionId;
   }
 
   /** @type {(topic: string) => Channel} Returns the channel that the frames of a topic belong to. */
@@ -71,7 +65,7 @@ export class Channels {
    * @returns {import("../exosphere.js").Channel<any, any>}
    */
   subscribe(name, options = {}) {
-    if (typeof name !== "string") throw new TypeError("the name of a channel is a path, such as /project/7, or @me");
+    if (typeof name !== "string") throw new TypeError("a channel needs a name, such as /project/7 or @me");
     checkLimit(options.history ?? 0, 0);
     const { lasts, after, isRaw } = /** @type {any} */ (options);
     const [postman, channel] = [this.#postman, this.#channelNamed(name)];
@@ -94,7 +88,7 @@ export class Channels {
     const handle = {
       topic: name,
       get ready() {
-        return listener.ready;
+        return listener.ready.promise;
       },
       get state() {
         return listener.state;
@@ -127,7 +121,7 @@ export class Channels {
    * @returns {Promise<unknown>}
    */
   test() {
-    return this.#postman.questions.ask(encodeEnvelope('r{"subscribe":[],"unsubscribe":[]}'), REQUEST_TIMEOUT_MS, { shown: INTERNAL, overtakes: true });
+    return this.#askNode({ subscribe: [], unsubscribe: [] }, REQUEST_TIMEOUT_MS);
   }
 
   /** Schedules a request that sends the changed subscriptions to the node. */
@@ -148,7 +142,7 @@ export class Channels {
       const { topic, error, refused, failed, renew } = outcome;
       const channel = this.#all.get(topic);
       const pushed = failed && readMessage(failed);
-      if (renew) this.#postman.client.onCredentialStale?.();
+      if (renew) this.#postman.client.onCredentialStale();
       else if (error !== undefined) channel?.revoke(readRefusal(error, outcome));
       else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, readRefusal(refused, failed ?? outcome), pushed);
       else if (failed !== undefined) this.#postman.fail(readRefusal(failed.reason, failed), pushed);
@@ -274,7 +268,7 @@ export class Channels {
   #channelNamed(name) {
     if (!this.#all.has(name)) {
       if (this.#all.size >= CHANNELS_LIMIT) this.#all.delete([...this.#all.values()].find(({ isIdle }) => isIdle)?.name);
-      this.#all.set(name, new Channel(name, this));
+      this.#all.set(name, new Channel(name, this, this.#postman));
     }
     return this.#all.get(name);
   }
@@ -291,7 +285,7 @@ export class Channels {
       this.#isBusy = false;
       // The channels wait for another node.
       for (const channel of postman.isOpen ? joining : []) {
-        this.outbox.reject(({ subscription }) => subscription?.channel === channel, this.oldNodeError());
+        postman.outbox.reject(({ subscription }) => subscription?.channel === channel, this.oldNodeError());
         this.#fail(channel, this.oldNodeError());
       }
       return;
@@ -317,7 +311,7 @@ export class Channels {
     postman.save();
     this.#isBusy = false;
     this.#failures = needs.length > 0 && needs.every((need) => need === "wait") ? this.#failures + 1 : 0;
-    if (needs.includes("renew")) postman.client.onCredentialStale?.();
+    if (needs.includes("renew")) postman.client.onCredentialStale();
     if (!needs.includes("wait")) this.sync();
     else if (this.#closed === null) this.#retry = setTimeout(() => this.sync(), Math.min(LONGEST_RETRY_MS, 25 * 2 ** this.#failures));
   }
@@ -337,7 +331,7 @@ export class Channels {
         const { error, again, renew, refused, history, code } = outcome;
         if (refused !== undefined) listener.fail(new Refusal(refused));
         if (history !== undefined) return history;
-        if (renew && wait === 100) this.#postman.client.onCredentialStale?.();
+        if (renew && wait === 100) this.#postman.client.onCredentialStale();
         else if (!again) throw readRefusal(error, outcome);
         else if (wait > LONGEST_RETRY_MS) throw code === undefined ? new ConnectionError(error) : readRefusal(error, { ...outcome, temporary: true });
         await sleep(wait);
@@ -358,7 +352,7 @@ export class Channels {
   /** @type {(listener: Listener) => Promise<void>} Waits until a listener is subscribed. The timeout is extended during a long transfer. */
   #untilReady(listener) {
     const { ms } = this.#timeout;
-    return withTimeout(listener.ready, ms, listener.name).catch((error) => {
+    return withTimeout(listener.ready.promise, ms, listener.name).catch((error) => {
       if (error instanceof TimeoutError && this.#postman.outbox.idleMs(true) < ms) return this.#untilReady(listener);
       throw error;
     });
@@ -368,11 +362,16 @@ export class Channels {
   async #sendRequest(request) {
     if (this.#postman.lacksChannels) throw this.oldNodeError();
     try {
-      return JSON.parse(await this.#postman.questions.ask(encodeEnvelope(`r${JSON.stringify(request)}`), this.#timeout.ms, { shown: INTERNAL, overtakes: true }));
+      return JSON.parse(await this.#askNode(request, this.#timeout.ms));
     } catch (error) {
       if (error instanceof TimeoutError && this.#postman.isOpen) this.#timeout.grow();
       throw error;
     }
+  }
+
+  /** @type {(request: object, timeoutMs: number) => Promise<string>} */
+  #askNode(request, timeoutMs) {
+    return this.#postman.questions.ask(encodeEnvelope(`r${JSON.stringify(request)}`), timeoutMs, { shown: INTERNAL, overtakes: true });
   }
 
   /** @type {(channel: Channel, error: Error, pushed?: string | Uint8Array) => void} */
@@ -397,8 +396,10 @@ function channelOf(topic) {
 
 /** @type {(name: string, message: any) => Uint8Array} Puts a message into the envelope of a channel. */
 function encodeChannelMessage(name, message) {
-  const { isText, bytes } = bytesOf(message);
-  return encodeEnvelope(`${isText ? "t" : "b"}${name}\n`, bytes);
+  const bytes = binaryOf(message);
+  if (bytes !== null) return encodeEnvelope(`b${name}\n`, bytes);
+  const said = bodyOf(message).message;
+  return encodeEnvelope(`t${name}\n${typeof said === "string" ? said : JSON.stringify(said)}`);
 }
 
 /** @type {(head: string, body?: Uint8Array) => Uint8Array} */
@@ -416,9 +417,4 @@ export function decodeEnvelope(message) {
   if (typeof message === "string" || !MAGIC.every((byte, at) => message[at] === byte)) return message;
   const body = message.subarray(message.indexOf("\n".charCodeAt(0)) + 1);
   return message[MAGIC.length] === "t".charCodeAt(0) ? fromUtf8(body) : body;
-}
-
-/** @type {(limit: number, least: number) => void} */
-function checkLimit(limit, least) {
-  if (!Number.isInteger(limit) || limit < least || limit > 1000) throw new RangeError(`a history has ${least} to 1000 messages`);
 }

@@ -12,12 +12,12 @@
 import { partsOf, toHttpUrl, topicOf, withQuery } from "./address.js";
 import { HttpReader } from "./client/http-reader.js";
 import { IdentityCheck } from "./client/identity-check.js";
-import { CHECK_EVERY_MS, HEARTBEAT_S, Liveness, TEST_AFTER_MS } from "./client/liveness.js";
+import { HEARTBEAT_S, Liveness, TEST_AFTER_MS } from "./client/liveness.js";
 import { Persistence } from "./client/persistence.js";
 import { Phase } from "./client/phase.js";
 import { Renewal } from "./client/renewal.js";
 import { SingleUseDetector } from "./client/single-use.js";
-import { AdaptiveTimeout, listen, now, withTimeout } from "./common.js";
+import { AdaptiveTimeout, checkLimit, listen, now, withTimeout } from "./common.js";
 import { Dialer } from "./dialing.js";
 import { STABLE_MS } from "./dialing/fallback.js";
 import { ProbeRace } from "./dialing/probe-race.js";
@@ -34,6 +34,8 @@ const CONNECT_TIMEOUT_MS = 15_000;
 const SHORT_WAIT_MS = 100;
 // How long an abandoned request may still reach a node, and take the session from the next connection.
 const LATE_REQUEST_MS = 30_000;
+// How long after a long transfer the client may switch to a better transport.
+const QUIET_BEFORE_UPGRADE_MS = 5000;
 // How many rounds of attempts may fail before `onError` is called: about 5 s if the state already shows the outage.
 const QUIET_ROUNDS = { connecting: 1, reconnecting: 5, offline: Infinity };
 
@@ -85,6 +87,7 @@ export class Client {
     this.#liveness = new Liveness({
       test: () => (postman.lacksChannels || this.#phase.connection.isUntestable ? undefined : postman.channels.test()),
       idleMs: () => postman.outbox.idleMs(true),
+      awaitsAnswer: () => postman.questions.isAnyOpen,
       sendHeartbeat: () => this.#phase.connection.sendHeartbeat?.(),
       onSilent: () => this.#abandon({ why: "the node is silent", isTimeout: true }),
     });
@@ -108,7 +111,6 @@ export class Client {
       postAs: (parameters) => request(this.#phase.address({}, parameters), { method: "POST", credentials: this.#phase.credentials, timeout: this.#timeouts.post }),
       onCluster: (cluster) => this.#dialer.nodes.learn(this.#dialer.url, cluster),
       onAckOverdue: (since) => now() - since >= (this.#phase.connection?.expectedPostMs ?? 0) && this.#liveness.handleLatePush(since),
-      onPushHeld: () => this.#liveness.scheduleTest(TEST_AFTER_MS),
       onCredentialStale: () => this.#phase.name === "open" && this.#reconnect(),
     };
     this.#start();
@@ -150,7 +152,7 @@ export class Client {
 
   /** @type {import("../exosphere.js").Client<any, any>["history"]} */
   async history({ limit = 50, before = this.#postman.liveSince } = {}) {
-    if (!Number.isInteger(limit) || limit < 1 || limit > 1000) throw new RangeError("limit must be a number of messages, from 1 to 1000");
+    checkLimit(limit, 1);
     return this.#postman.channels.path.readOlder((end) => readPage((query) => this.#reader.get(query), limit, end), before);
   }
 
@@ -175,7 +177,7 @@ export class Client {
 
   /** @type {import("../exosphere.js").Client<any, any>["watch"]} */
   async watch(people) {
-    this.#postman.watched = people;
+    this.#postman.channels.own.watched = people;
     await this.#updatePresence();
   }
 
@@ -321,6 +323,8 @@ export class Client {
     const postman = this.#postman;
     postman.currentUser.author.parameters = { ...parameters };
     const wanted = this.#presenceFilter;
+    // A new callback or watch list gets the presence even if that has not changed.
+    if (wanted !== this.#lastOpen?.presenceFilter) postman.channels.path.presence = null;
     const address = (/** @type {object} */ more, own = parameters) => withQuery(url, {
       ...own,
       "X-Exosphere-Postman": VERSION,
@@ -433,7 +437,7 @@ export class Client {
       for (const transport of fallback.better) {
         const isWorth = await (TRANSPORTS[transport].canConnect?.(phase.address) ?? fallback.isWorthTrying(transport));
         // A new connection would begin a long transfer again.
-        if (this.#phase === phase && isWorth && this.#postman.outbox.idleMs(true) > CHECK_EVERY_MS) await this.#replaceConnection(transport);
+        if (this.#phase === phase && isWorth && this.#postman.outbox.idleMs(true) > QUIET_BEFORE_UPGRADE_MS) await this.#replaceConnection(transport);
         if (this.#phase !== phase) return;
       }
       this.#planUpgrade();
@@ -442,7 +446,7 @@ export class Client {
 
   /** The watch list that the application wants, encoded for the node. Null if no callback wants presence. */
   get #presenceFilter() {
-    return this.#postman.callbacks("onPresence").length > 0 ? encodeWatchList(this.#postman.watched) : null;
+    return this.#postman.callbacks("onPresence").length > 0 ? encodeWatchList(this.#postman.channels.own.watched) : null;
   }
 
   /** Connects again if the application wants other presence than the connection has asked for. */

@@ -65,28 +65,43 @@ export class TransferProgress {
   }
 }
 
-export function bodyOf(message) {
-  if (message instanceof ArrayBuffer) return { binary: toBase64(new Uint8Array(message)) };
-  if (ArrayBuffer.isView(message)) {
-    return { binary: toBase64(new Uint8Array(message.buffer, message.byteOffset, message.byteLength)) };
+/** A promise that nobody has to await. */
+export class Deferred {
+  /** @type {(value?: any) => void} */
+  resolve;
+  /** @type {(why: Error) => void} */
+  reject;
+  /** @type {Promise<void>} */
+  promise = new Promise((resolve, reject) => Object.assign(this, { resolve, reject }));
+
+  constructor() {
+    this.promise.catch(() => {});
   }
+}
+
+export function bodyOf(message) {
+  const bytes = binaryOf(message);
+  if (bytes !== null) return { binary: toBase64(bytes) };
   const json = JSON.stringify(message);
   if (json === undefined) throw new TypeError("a message is text, bytes, or JSON");
   // A node takes the value null for a missing field.
   return { message: json === "null" ? json : message };
 }
 
-/**
- * Returns a message as the bytes that a handler receives.
- * @param {import("../exosphere.js").Outgoing} message
- * @returns {{ isText: boolean, bytes: Uint8Array }}
- */
-export function bytesOf(message) {
-  if (message instanceof ArrayBuffer) return { isText: false, bytes: new Uint8Array(message) };
-  if (ArrayBuffer.isView(message)) return { isText: false, bytes: new Uint8Array(message.buffer, message.byteOffset, message.byteLength) };
-  const said = bodyOf(message).message;
-  const text = typeof said === "string" ? said : JSON.stringify(said);
-  return { isText: true, bytes: toUtf8(text) };
+/** @type {(message: any) => Uint8Array | null} Returns the bytes of a binary message, or null for any other. */
+export function binaryOf(message) {
+  if (message instanceof ArrayBuffer) return new Uint8Array(message);
+  return ArrayBuffer.isView(message) ? new Uint8Array(message.buffer, message.byteOffset, message.byteLength) : null;
+}
+
+/** @type {(limit: number, least: number) => void} Throws unless `limit` is a valid size for a page of history. */
+export function checkLimit(limit, least) {
+  if (!Number.isInteger(limit) || limit < least || limit > 1000) throw new RangeError(`a history has ${least} to 1000 messages`);
+}
+
+/** @type {(value: unknown) => boolean} */
+export function isObject(value) {
+  return typeof value === "object" && value !== null;
 }
 
 export function isTooLong(text) {
@@ -128,10 +143,22 @@ export function randomId() {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
 }
 
+/** @type {<K, V>(map: Map<K, V>, key: K, value: V, limit: number) => void} Sets an entry. Beyond `limit`, evicts the one that was set longest ago. */
+export function setRecent(map, key, value, limit) {
+  map.delete(key);
+  map.set(key, value);
+  if (map.size > limit) map.delete(map.keys().next().value);
+}
+
 export function listen(target, listeners) {
   const pairs = Object.entries(listeners);
   for (const [name, listener] of pairs) target.addEventListener?.(name, listener);
   return () => pairs.forEach(([name, listener]) => target.removeEventListener?.(name, listener));
+}
+
+/** @type {(callback: () => void, ms: number) => any} Sets a timer. `setTimeout` alone fires at once for a very long delay, such as Infinity. */
+export function setLongTimeout(callback, ms) {
+  return setTimeout(callback, Math.min(ms, 2 ** 31 - 1));
 }
 
 export function sleep(ms) {

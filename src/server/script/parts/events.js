@@ -91,6 +91,11 @@ export function callEach(callbacks, args, fail) {
   return allOf(waits);
 }
 
+/** @type {ErrorReporter} */
+export function logError(error) {
+  return void console.error("exosphere:", error);
+}
+
 /** @type {(waits: unknown[]) => Promise<unknown> | undefined} Returns a promise only if there is something to wait for. */
 export function allOf(waits) {
   return waits.some(Boolean) ? Promise.all(waits) : undefined;
@@ -98,5 +103,5 @@ export function allOf(waits) {
 
 /** @param {unknown} name */
 function checkName(name) {
-  if (typeof name !== "string") throw new TypeError('the first argument is the name of a call or an event, such as "say"');
+  if (typeof name !== "string") throw new TypeError('a call or an event needs a name, such as "say"');
 }

@@ -9,6 +9,8 @@ export const HTTP_TIMEOUT_MS = 25_000;
 const LONGEST_RETRY_AFTER_MS = 3_600_000;
 // The longest `Retry-After` for which a call of `history` waits.
 const LONGEST_PAGE_WAIT_MS = 30_000;
+// How many repeats of an unanswered request have the same wait, before that begins to double.
+const EVEN_REPEATS = 3;
 
 // The close code for each HTTP status of a node.
 const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
@@ -59,7 +61,8 @@ export async function request(url, { timeout, onPiece, onHeaders, signal, ...ini
 
 /**
  * Returns the first answer of several attempts, because a balancer may give a request to a frozen node. While no answer
- * comes, further attempts begin beside the earlier ones, each after twice the wait. The caller aborts those that remain.
+ * comes, further attempts begin beside the earlier ones: three after the same wait, and then each after twice the last wait.
+ * The caller aborts those that remain.
  * @template T
  * @param {(isRepeat: boolean) => Promise<T> | undefined} attempt Returns undefined to skip a repeat.
  * @param {number | null} firstWaitMs With null, there is only one attempt.
@@ -67,10 +70,11 @@ export async function request(url, { timeout, onPiece, onHeaders, signal, ...ini
  */
 export function firstAnswer(attempt, firstWaitMs) {
   let timer;
+  let repeats = 0;
   return new Promise((resolve) => {
     const repeatIn = (/** @type {number} */ ms) => {
       timer = setTimeout(() => {
-        repeatIn(2 * ms);
+        repeatIn(++repeats < EVEN_REPEATS ? ms : 2 * ms);
         attempt(true)?.then(resolve);
       }, ms);
     };
@@ -109,7 +113,7 @@ export async function readPage(get, limit, before) {
     if (page?.messages !== undefined) return page;
     // The node may not yet have replicated the session, or messages that the client already has.
     if (code === 4403 && !reason.startsWith("only a session")) throw new Refusal(reason);
-    if (code === 1000 || code === 1002 || wait > 5000 || waitMs > LONGEST_PAGE_WAIT_MS) throw new ConnectionError(`no older messages can be read: ${why}`, { status });
+    if (code === 1000 || code === 1002 || wait > 5000 || waitMs > LONGEST_PAGE_WAIT_MS) throw new ConnectionError(`the history cannot be loaded: ${why}`, { status });
     await sleep(Math.max(wait, waitMs));
   }
 }
@@ -117,7 +121,7 @@ export async function readPage(get, limit, before) {
 /** @type {(get: SessionGet, topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} */
 export async function readState(get, topic, { known, rows }) {
   const query = { "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) };
-  const { text, status, code, reason, refusal, why = "no node with states has answered", waitMs } = await get(query);
+  const { text, status, code, reason, refusal, why = "the answer is not from a node with states", waitMs } = await get(query);
   const loaded = parseOrText(text);
   if (Number.isSafeInteger(loaded?.version)) return loaded;
   // After a 401, the client connects again with a newer credential.

@@ -1,5 +1,7 @@
 // Incoming messages: the queue for the application, and duplicate detection.
 
+import { setRecent } from "./common.js";
+
 // How many messages may wait for the application. At the limit the client disconnects until the
 // application has received them: the node sends again what was not confirmed.
 const INBOX_LIMIT = 10_000;
@@ -98,10 +100,7 @@ export class OriginProgress {
   tryAdvance(frame) {
     const { name, number } = splitId(frame);
     if (number <= (this.#progress.get(name) ?? -1)) return false;
-    // Evict the least recently updated pair first.
-    this.#progress.delete(name);
-    this.#progress.set(name, number);
-    if (this.#progress.size > ORIGINS_LIMIT) this.#progress.delete(this.#progress.keys().next().value);
+    setRecent(this.#progress, name, number, ORIGINS_LIMIT);
     return true;
   }
 
@@ -130,9 +129,8 @@ export class DuplicateFilter {
   isNew(frame) {
     if (!this.#progress.tryAdvance(frame)) return false;
     const { name, number } = splitId(frame);
-    if (!this.#live.has(name)) this.#live.set(name, number);
-    if (this.#live.size > ORIGINS_LIMIT) this.#live.delete(this.#live.keys().next().value);
-    return this.isFirst(frame) && this.#isLatest(frame);
+    if (!this.#live.has(name)) setRecent(this.#live, name, number, ORIGINS_LIMIT);
+    return this.isFirst(frame) && this.isLatest(frame);
   }
 
   /**
@@ -169,9 +167,7 @@ export class DuplicateFilter {
     // A message is published twice if a node was taken for dead by mistake. Only the first one counts.
     const first = this.#causes.get(cause) ?? [cause, id, keyed];
     const later = (keyed ?? NaN) - (first[2] ?? NaN);
-    this.#causes.delete(cause);
-    this.#causes.set(cause, later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first);
-    if (this.#causes.size > CAUSES_LIMIT) this.#causes.delete(this.#causes.keys().next().value);
+    setRecent(this.#causes, cause, later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first, CAUSES_LIMIT);
     return first[1] === id || Math.abs(later) >= DUPLICATE_WINDOW_MS;
   }
 
@@ -180,12 +176,11 @@ export class DuplicateFilter {
     return [...this.#causes.values()].slice(-CAUSES_KEPT);
   }
 
-  /** @type {(frame: { topic: string, order?: string, value?: boolean }) => boolean} Returns false for a value that a later one has overtaken. */
-  #isLatest({ topic, order, value }) {
+  /** @type {(frame: { topic: string, order?: string, value?: boolean }) => boolean} Returns false for a value that is known, or that a later one has overtaken. */
+  isLatest({ topic, order, value }) {
     if (!value) return true;
-    if (order < this.#values.get(topic)) return false;
-    this.#values.set(topic, order);
-    if (this.#values.size > ORIGINS_LIMIT) this.#values.delete(this.#values.keys().next().value);
+    if (order <= this.#values.get(topic)) return false;
+    setRecent(this.#values, topic, order, ORIGINS_LIMIT);
     return true;
   }
 }

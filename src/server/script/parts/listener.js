@@ -8,9 +8,9 @@
 //
 // An ended listener that had not begun is new again, and so is each listener of another user.
 
-import { readMessage } from "./common.js";
+import { Deferred, readMessage } from "./common.js";
 import { ConnectionError, Refusal } from "./errors.js";
-import { allOf, callEach, EventListeners, readEvent } from "./events.js";
+import { allOf, callEach, EventListeners, logError, readEvent } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
 
 /**
@@ -35,11 +35,9 @@ export class Listener {
   start = null;
   /** @type {import("../exosphere.js").Presence | null} */
   presence = null;
-  /** @type {Promise<void>} */
-  ready;
+  ready = new Deferred();
   /** @type {Promise<unknown>} The last call of `history`. */
   paging = Promise.resolve();
-  #settle = { resolve: () => {}, reject: (/** @type {Error} */ _why) => {} };
   /** @type {any[]} The items that wait for a promise of `onMessage`, or of an event's listener. */
   #queue = [];
   /** @type {Promise<unknown> | undefined} */
@@ -60,7 +58,6 @@ export class Listener {
     this.events = new EventListeners(options);
     /** @type {number} */
     this.history = options.history ?? 0;
-    this.#resetReady();
   }
 
   /** @param {Bookmark} bookmark */
@@ -94,8 +91,16 @@ export class Listener {
     this.#queue.push(...older, { next: page?.next ?? [] }, ...held.filter(({ gap }) => gap === undefined || page === undefined));
   }
 
-  /** Handles the node's acceptance. The listener counts as subscribed once its queue is delivered. */
-  open() {
+  /**
+   * Handles the node's acceptance. The listener counts as subscribed once its queue is delivered.
+   *
+   * A node sends a topic's last value only to a session that joins without a position. Any other new listener has asked
+   * for a page of history, and takes the value from that. Older values that are still on their way then count as duplicates.
+   * @param {any} page
+   */
+  open(page) {
+    const latest = page?.messages.at(-1);
+    if (latest?.value) this.#queue.push({ ...latest, isLastValue: true }, { next: page.next });
     this.phase = "open";
     this.enqueue({ isReady: true });
   }
@@ -133,6 +138,8 @@ export class Listener {
    * @param {(person: import("../exosphere.js").Person) => boolean} isWatched
    */
   handlePresence(presence, isWatched = () => true) {
+    // Each new connection repeats the presence, and so does each node that a poll reaches.
+    if (JSON.stringify(presence) === JSON.stringify(this.presence)) return;
     const before = this.#people.filter(isWatched);
     const { people } = presence;
     const [joined, left] = people === null ? [[], []] : [missingFrom(before, people), missingFrom(people, before)];
@@ -163,7 +170,7 @@ export class Listener {
   /** @param {Error} why */
   end(why) {
     const isRefused = why instanceof Refusal;
-    this.#settle.reject(why);
+    this.ready.reject(why);
     if (isRefused && this.options.onState === undefined) this.fail(why);
     this.setState(isRefused ? "refused" : "closed", why);
   }
@@ -172,13 +179,13 @@ export class Listener {
     this.phase = "gone";
     this.state = "closed";
     this.events.clear();
-    this.#settle.resolve();
+    this.ready.resolve();
   }
 
   /** @type {(state: import("../exosphere.js").ChannelState, why?: Error) => void} */
   setState(state, why) {
     if (this.state === state || this.phase === "gone") return;
-    if (state === "subscribing") this.#resetReady();
+    if (state === "subscribing") this.ready = new Deferred();
     this.state = state;
     this.emit("onState", state, why);
   }
@@ -190,18 +197,8 @@ export class Listener {
 
   /** @type {(error: any, pushed?: string | Uint8Array) => undefined} */
   fail(error, pushed) {
-    if (this.name === null || this.options.onError === undefined) return this.#postman.fail(error, pushed);
-    try {
-      this.options.onError(error, pushed);
-    } catch (again) {
-      console.error("exosphere:", again);
-    }
-    return undefined;
-  }
-
-  #resetReady() {
-    this.ready = new Promise((resolve, reject) => (this.#settle = { resolve, reject }));
-    this.ready.catch(() => {});
+    if (this.options.onError === undefined) return this.#postman.fail(error, pushed);
+    return void callEach([() => this.options.onError(error, pushed)], [], logError);
   }
 
   /** @returns {Promise<unknown> | undefined} */
@@ -224,12 +221,14 @@ export class Listener {
     if (item.next !== undefined) return void this.duplicates.skipTo(item.next, this.name);
     if (item.isReady) {
       if (this.phase !== "open") return undefined;
-      this.#settle.resolve();
+      this.ready.resolve();
       return void this.setState("subscribed");
     }
     const frame = this.#withTopic(item);
     const { id, topic, cause, history = false } = frame;
-    if (!this.duplicates.isNew(frame) || (this.name === null && this.#postman.tryAnswer(frame))) return undefined;
+    // An earlier page load may have had the last value, so its id does not make it a duplicate.
+    const isNew = frame.isLastValue ? this.duplicates.isLatest(frame) : this.duplicates.isNew(frame);
+    if (!isNew || (this.name === null && this.#postman.tryAnswer(frame))) return undefined;
     const info = { id, topic, cause, ...orderOf(frame), ...(this.name !== null && { history }) };
     const waits = this.#decode(frame, (message, raw) => this.#call("onMessage", [message, info], raw));
     return this.events.isEmpty ? waits : allOf([waits, this.#emitEvent(frame, info)]);

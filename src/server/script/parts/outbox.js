@@ -1,7 +1,7 @@
 // Outgoing messages: pushes until they are acknowledged, and questions until they are answered.
 
 import { decodeEnvelope } from "./channels.js";
-import { bodyOf, isTooLong, MS_PER_CHARACTER, now, randomId, readMessage } from "./common.js";
+import { bodyOf, Deferred, isTooLong, MS_PER_CHARACTER, now, randomId, readMessage, setLongTimeout } from "./common.js";
 import { readRefusal, Refusal, TimeoutError } from "./errors.js";
 import { CurrentUser } from "./current-user.js";
 import { byTime } from "./storage/store.js";
@@ -42,7 +42,6 @@ export const INTERNAL = Symbol("silent");
  * @property {() => string | null} session Returns the session, if the client is connected.
  * @property {(topic: string | undefined) => boolean} isJoining
  * @property {(text: string, key: string) => boolean} trySend
- * @property {() => void} onPushHeld Called for a new push that cannot be sent yet.
  * @property {(since: number) => void} onAckOverdue Called if a push that was sent at `since` is not acknowledged in time.
  * @property {(name: string, push: any) => void} emit
  */
@@ -81,12 +80,12 @@ export class Outbox {
 
   /** How many pushes of the application wait. */
   get pending() {
-    return [...this.pushes, ...this.#held].filter(({ message }) => message !== INTERNAL).length;
+    return this.#all.filter(({ message }) => message !== INTERNAL).length;
   }
 
   /** @returns {import("./current-user.js").Author | undefined} The first author of a waiting push whom the node has yet to verify. */
   get unverifiedAuthor() {
-    return [...this.pushes, ...this.#held].find(({ author }) => author.isUnverified)?.author;
+    return this.#all.find(({ author }) => author.isUnverified)?.author;
   }
 
   /** The author of new pushes. */
@@ -109,7 +108,7 @@ export class Outbox {
   push(message, { name, shown = message, author = this.author, subscription, change, overtakes, isPersistent }) {
     if (this.#closed !== null) return refusal(this.#closed);
     if (this.pushes.length + (overtakes ? 0 : this.#held.length) >= PUSHES_LIMIT) {
-      return refusal(new Error(`${PUSHES_LIMIT} messages wait to be acknowledged; try again later`));
+      return refusal(new Error(`${PUSHES_LIMIT} pushes are pending; try again later`));
     }
     let body;
     try {
@@ -121,17 +120,14 @@ export class Outbox {
     if (isTooLong(textOf(name ?? `${this.#runs.open.id}.${this.#runs.open.number + 1}`))) return refusal(new Refusal("the message is longer than a node accepts", { code: "too_large" }));
     this.#time = Math.max(this.#time, Date.now());
     const push = { ...newPush(name, shown, "", author), time: this.#time, topic: subscription?.channel.name, change, subscription, overtakes, isPersistent, name, textOf };
-    const acknowledged = new Promise((resolve, reject) => Object.assign(push, { resolve, reject }));
-    // An application that ignores the promise learns of failures by `onAckFailed`.
-    acknowledged.catch(() => {});
     if (overtakes) this.#held.unshift(push);
     else this.#held.push(push);
     // The push can be released now only if the node has already accepted or refused its listener.
     if (subscription !== undefined && !["new", "behind"].includes(subscription.listener.phase)) subscription.channel.flush();
     this.transmit();
     if (this.#held.includes(push)) this.#persist(this.#assignKey(push, this.#runs.held));
-    if (push.sent === null) this.#hooks.onPushHeld();
-    return acknowledged;
+    // An application that ignores the promise learns of failures by `onAckFailed`.
+    return push.outcome.promise;
   }
 
   /**
@@ -213,14 +209,14 @@ export class Outbox {
    */
   rejectOtherUsers(isCurrentUser, error) {
     const foreign = this.#remove(({ author }) => !isCurrentUser(author));
-    for (const push of [...this.pushes, ...this.#held]) if (!push.author.isUnverified) push.author = this.author;
+    for (const push of this.#all) if (!push.author.isUnverified) push.author = this.author;
     this.updateStore();
     for (const push of foreign) this.#fail(push, error);
   }
 
   /** Stores each push again if its user key has changed. */
   updateStore() {
-    for (const push of [...this.pushes, ...this.#held]) if (push.user !== this.#currentUser.keyOf(push.author)) this.#persist(push);
+    for (const push of this.#all) if (push.user !== this.#currentUser.keyOf(push.author)) this.#persist(push);
   }
 
   /** Handles an acknowledgement. For a numbered push, it also covers all earlier ones of the same page load. */
@@ -233,7 +229,7 @@ export class Outbox {
     for (const push of this.#remove(matches)) {
       if (push.transferMs > UPLOAD_MS) this.#uploadedAt = now();
       const acknowledged = { key: push.key, level, nodes };
-      push.resolve?.(acknowledged);
+      push.outcome.resolve(acknowledged);
       this.#hooks.emit("onAckSuccess", { ...acknowledged, message: push.message });
     }
   }
@@ -249,7 +245,7 @@ export class Outbox {
   beginStaging({ staging, path }) {
     this.#store = staging;
     this.#path = path;
-    for (const push of [...this.pushes, ...this.#held]) this.#persist(push);
+    for (const push of this.#all) this.#persist(push);
   }
 
   /**
@@ -260,7 +256,7 @@ export class Outbox {
     if (this.#store !== staging) return;
     const adopted = this.#remove(({ order }) => order !== undefined && !staging.has(order));
     this.#store = null;
-    for (const push of [...this.pushes, ...this.#held]) {
+    for (const push of this.#all) {
       staging.remove([push.order]);
       push.order = undefined;
     }
@@ -288,7 +284,7 @@ export class Outbox {
     const found = new Map(saved.map((push) => [push.key, push]));
     const gone = why === undefined ? [] : this.#remove(({ key, order }) => order !== undefined && !found.has(key));
     this.#store = store;
-    for (const push of [...this.pushes, ...this.#held]) {
+    for (const push of this.#all) {
       const { order, sentIn = push.sentIn, was = push.was } = found.get(push.key) ?? {};
       this.#persist(Object.assign(push, { order, sentIn, was }));
     }
@@ -299,7 +295,7 @@ export class Outbox {
 
   /** @type {(saved: import("./storage/store.js").SavedPush[]) => any[]} Queues pushes of other pages. Returns those that are new. */
   adopt(saved) {
-    const known = new Map([...this.pushes, ...this.#held].map((push) => [push.key, push]));
+    const known = new Map(this.#all.map((push) => [push.key, push]));
     const adopted = [];
     for (const { key, text, order, user, topic, change, time, sentIn, was } of saved) {
       // A page that was closed while it moved a push has left two copies.
@@ -326,6 +322,10 @@ export class Outbox {
 
   reopen() {
     this.#closed = null;
+  }
+
+  get #all() {
+    return [...this.pushes, ...this.#held];
   }
 
   /** The pushes that may be in flight. In a new session, a push to a channel waits until the node has accepted that channel again. */
@@ -363,7 +363,7 @@ export class Outbox {
 
   /** Removes the matching pushes from the queues and the store, and returns them. */
   #remove(matches) {
-    const taken = new Set([...this.pushes, ...this.#held].filter(matches));
+    const taken = new Set(this.#all.filter(matches));
     if (taken.size === 0) return [];
     this.pushes = this.pushes.filter((push) => !taken.has(push));
     this.#held = this.#held.filter((push) => !taken.has(push));
@@ -373,7 +373,7 @@ export class Outbox {
   }
 
   #fail(push, error) {
-    push.reject?.(error);
+    push.outcome.reject(error);
     this.#report(push, { error });
   }
 
@@ -431,6 +431,10 @@ export class Questions {
     this.#isConnected = isConnected;
   }
 
+  get isAnyOpen() {
+    return this.#open.size > 0;
+  }
+
   /** The key of the next question. */
   get nextKey() {
     return `ask:${this.#runId}.${this.#number + 1}`;
@@ -456,10 +460,10 @@ export class Questions {
     const { key, author } = push;
     // The state may contain a change that was sent. Then the page would show it twice.
     const change = push.sentIn === undefined ? push.change : undefined;
-    return this.#await(key, { change, author, ms: ANSWER_LIMIT_MS, waitsOffline: true }, () => new Promise((resolve, reject) => Object.assign(push, { resolve, reject })));
+    return this.#await(key, { change, author, ms: ANSWER_LIMIT_MS, waitsOffline: true }, () => push.outcome.promise);
   }
 
-  /** @type {(topic: string) => { change: PushOptions["change"], answer: Promise<any> }[]} */
+  /** @type {(topic: string) => { change: PushOptions["change"], answer: Deferred }[]} */
   changesOf(topic) {
     return [...this.#open.values()].filter(({ change }) => change?.topic === topic);
   }
@@ -499,17 +503,16 @@ export class Questions {
         else this.#settle(key, new TimeoutError(`no answer came within ${question.ms} ms`));
       };
       clearTimeout(question.timer);
-      // `setTimeout` fires immediately for a longer delay, such as Infinity.
-      question.timer = setTimeout(end, Math.min(ms, 2 ** 31 - 1));
+      question.timer = setLongTimeout(end, ms);
     };
-    question.answer = new Promise((resolve, reject) => Object.assign(question, { resolve, reject }));
+    question.answer = new Deferred();
     this.#open.set(key, question);
     wait();
     store().then(() => {
       question.isStored = true;
       if (!question.isDeadline && this.#open.has(key)) wait();
     }, (error) => this.#settle(key, error));
-    return question.answer;
+    return question.answer.promise;
   }
 
   #settle(key, error, answer) {
@@ -519,13 +522,13 @@ export class Questions {
     clearTimeout(question.timer);
     if (error === null && question.shown !== INTERNAL) this.#outbox.keepAnswered(key);
     else this.#outbox.forget((other) => other === key);
-    if (error === null) question.resolve(answer);
-    else question.reject(error);
+    if (error === null) question.answer.resolve(answer);
+    else question.answer.reject(error);
   }
 }
 
 function newPush(key, message, text, author) {
-  return { key, message, text, author, user: undefined, order: undefined, transferMs: 0, arrivesAt: 0, attempts: 0, due: null, connectionId: null, sent: null };
+  return { key, message, text, author, outcome: new Deferred(), transferMs: 0, arrivesAt: 0, attempts: 0, due: null, connectionId: null, sent: null };
 }
 
 /** @type {(push: any) => string[] | undefined} Returns the sessions that may have a push. The first ones are the likeliest. */

@@ -3,6 +3,7 @@
 import { Channels, ENVELOPE, NO_CHANNELS, NOTICE_PREFIX } from "./channels.js";
 import { bodyOf, isTooLong, randomId, readMessage, sleep, TransferProgress } from "./common.js";
 import { ConnectionError, TimeoutError } from "./errors.js";
+import { callEach, logError } from "./events.js";
 import { DuplicateFilter, Inbox } from "./inbox.js";
 import { INTERNAL, isNamed, Outbox, Questions, refusal } from "./outbox.js";
 import { CurrentUser } from "./current-user.js";
@@ -23,20 +24,19 @@ const TAKEN_OVER = "another page has taken the push over, or has signed out";
 /**
  * @typedef {object} ClientHooks What the protocol needs from its client.
  * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if no connection is open.
- * @property {(hello: any) => boolean} [tryAccept] Returns false if the client has rejected the hello, and dropped the connection.
- * @property {(parameters: object) => Promise<import("./http.js").HttpResult>} [postAs] Sends an empty POST to the session, with these parameters.
- * @property {(cluster: { urls: string[], id?: string }) => void} [onCluster]
- * @property {(hello: any, expired: boolean) => () => void} [onHello] Returns a function that reports the new state to the application.
- * @property {(code: number, reason: string) => void} [onClose]
- * @property {(since: number) => void} [onAckOverdue] Called if a push that was sent at `since` is not acknowledged in time.
- * @property {() => void} [onPushHeld] Called if a new push has to wait for a frame from the node.
- * @property {() => void} [onCredentialStale] Called if the node demands a newer credential.
+ * @property {(hello: any) => boolean} tryAccept Returns false if the client has rejected the hello, and dropped the connection.
+ * @property {(parameters: object) => Promise<import("./http.js").HttpResult>} postAs Sends an empty POST to the session, with these parameters.
+ * @property {(cluster: { urls: string[], id?: string }) => void} onCluster
+ * @property {(hello: any, expired: boolean) => () => void} onHello Returns a function that reports the new state to the application.
+ * @property {(code: number, reason: string) => void} onClose
+ * @property {(since: number) => void} onAckOverdue Called if a push that was sent at `since` is not acknowledged in time.
+ * @property {() => void} onCredentialStale Called if the node demands a newer credential.
  */
 
 /** The protocol, independent of the connection. */
 export class Postman {
-  /** @type {ClientHooks} */
-  client = { trySend: () => false };
+  /** @type {ClientHooks} The constructor of the client sets it. */
+  client;
   session = null;
   node = null;
   /** @type {number | null} How many nodes the cluster has. */
@@ -78,19 +78,17 @@ export class Postman {
   /** @param {import("../exosphere.js").PostmanOptions<any, any>} options */
   constructor(options) {
     this.#options = options;
-    /** The principals whose presence the application watches. Undefined means everybody. */
-    this.watched = options.watch;
     this.outbox = new Outbox(options, this.currentUser, {
       progress: this.progress,
       session: () => (this.isOpen ? this.session : null),
       isJoining: (topic) => this.isOpen && this.channels.isJoining(topic),
       trySend: (text, key) => this.isOpen && this.client.trySend(text, key),
-      onPushHeld: () => this.client.onPushHeld?.(),
-      onAckOverdue: (since) => this.isOpen && this.client.onAckOverdue?.(since),
+      onAckOverdue: (since) => this.isOpen && this.client.onAckOverdue(since),
       emit: (name, push) => push.message !== INTERNAL && this.emit(name, push),
     });
     this.questions = new Questions(this.outbox, () => this.isOpen);
     this.channels = new Channels(this);
+    this.channels.own.watched = options.watch;
     this.inbox = new Inbox((item) => this.#deliver(item), () => this.save());
   }
 
@@ -146,15 +144,8 @@ export class Postman {
   /** @type {(error: any, message?: any) => undefined} Reports an error to `onError`, or else to the console. */
   fail(error, message) {
     const callbacks = this.callbacks("onError");
-    if (callbacks.length === 0) console.error("exosphere:", error);
-    for (const callback of callbacks) {
-      try {
-        callback(error, message);
-      } catch (again) {
-        console.error("exosphere:", again);
-      }
-    }
-    return undefined;
+    if (callbacks.length === 0) logError(error);
+    return void callEach(callbacks, [error, message], logError);
   }
 
   /** @type {(message: any) => any} */
@@ -205,7 +196,7 @@ export class Postman {
     else if (frame.answer?.startsWith(NOTICE_PREFIX)) {
       if (this.#notices.isFirst({ cause: frame.answer, id: randomId() })) this.channels.handleNotices(JSON.parse(frame.message));
     } else if (frame.answer !== undefined) this.questions.receive(frame);
-    else if (frame.close !== undefined) this.client.onClose?.(frame.close, frame.reason);
+    else if (frame.close !== undefined) this.client.onClose(frame.close, frame.reason);
     // Later versions may send other frames. This one ignores them.
   }
 
@@ -393,11 +384,11 @@ export class Postman {
   #handleHello(hello) {
     const { session, node, resumed, user } = hello;
     if (hello.hello !== VERSION) throw new Error(`the node speaks version ${hello.hello} of postman`);
-    if (this.client.tryAccept?.(hello) === false) return;
+    if (!this.client.tryAccept(hello)) return;
     const { hasChanged, isCurrentUser } = this.currentUser.handleHello(user, resumed);
     const [from, isOther] = [this.node, hasChanged && this.user !== null];
     const expired = this.session !== null && !resumed && !hasChanged;
-    const notifyClient = this.client.onHello?.(hello, expired);
+    const notifyClient = this.client.onHello(hello, expired);
     if (resumed && from !== node) this.channels.handleMove(hello.subscribed, !this.isOpen);
     // Nothing is sent until the pushes of other users are removed.
     this.handleLoss();
@@ -433,8 +424,7 @@ export class Postman {
     this.outbox.transmit(connectionId);
     this.#verifyAuthors(connectionId);
     this.channels.sync();
-    if (notifyClient !== undefined) notifyClient();
-    else if (expired) this.emit("onState", "expired");
+    notifyClient();
     if (from !== null && from !== node && !hasChanged) this.emit("onMove", { from, to: node });
     if (this.isOpen) this.inbox.resume();
     this.#emitOpen();
@@ -463,7 +453,7 @@ export class Postman {
   #handleCluster({ size = null, urls, id }) {
     const before = this.nodes;
     this.nodes = size;
-    if (urls !== undefined) this.client.onCluster?.({ urls, id });
+    if (urls !== undefined) this.client.onCluster({ urls, id });
     if (size !== before && size !== null) this.emit("onNodes", size);
   }
 
@@ -485,19 +475,12 @@ export class Postman {
   }
 
   /**
-   * Passes a presence frame to the listeners. Only the latest presence matters, so it bypasses the inbox.
+   * Passes a presence frame to its channel. Only the latest presence matters, so it bypasses the inbox.
    * @param {any} frame
    */
   #handlePresence({ presence: topic, count, people = null, error }) {
-    if (error !== undefined) return this.fail(new Error(error));
-    const channel = this.channels.of(topic);
-    const watched = channel === this.channels.own ? this.watched : undefined;
-    const isWatched = (/** @type {any} */ { principal }) => watched?.includes(principal) ?? true;
-    // Nodes of earlier versions ignore the watch list. For a large topic they send only a total, which is of no use here.
-    if (channel.isLeaving || (watched !== undefined && people === null)) return undefined;
-    const shown = people?.filter(isWatched) ?? null;
-    const presence = (channel.presence = { topic, count: watched === undefined ? count : shown.length, people: shown });
-    return channel.listeners.forEach((listener) => listener.phase === "gone" || listener.handlePresence(presence, isWatched));
+    if (error === undefined) this.channels.of(topic).handlePresence({ topic, count, people });
+    else this.fail(new Error(error));
   }
 
   /** @type {(item: any) => Promise<unknown> | undefined} Passes an item of the inbox to its channel, or confirms it if it is a mark. */

@@ -1,11 +1,11 @@
 // Shared state: connects a copy to its channel, its loads and its followers.
 
-import { now, parseOrText } from "./common.js";
+import { Deferred, isObject, now, parseOrText } from "./common.js";
 import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
 import { ConnectionError, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
-import { isTable, MissingReducer, reducerOf } from "./state/reducers.js";
+import { MissingReducer, reducerOf } from "./state/reducers.js";
 
 const PAGE_ROWS = 50;
 
@@ -66,7 +66,7 @@ export class FollowedStates {
       get state() {
         return isOpen() ? followed.view.state : undefined;
       },
-      change: isTable(reducers) ? changeByName : followed.change.bind(followed),
+      change: isObject(reducers) ? changeByName : followed.change.bind(followed),
       changeByName,
       call: followed.call.bind(followed),
       callFleeting: followed.callFleeting.bind(followed),
@@ -185,7 +185,7 @@ class FollowedState {
   /** @type {(change: any, options?: { timeout?: number }) => Promise<any>} */
   async change(change, options) {
     if (this.#end?.error) throw this.#end.error;
-    if (change === undefined) throw new TypeError("a change must be a JSON value");
+    if (change === undefined) throw new TypeError("a change must be JSON");
     const answering = this.#channel.ask(JSON.stringify(change), options);
     this.#advance();
     return parseOrText(await answering);
@@ -286,7 +286,7 @@ class FollowedState {
     for (const { demand } of this.followers) demand.shrink(demand.rows);
     this.#copy = this.#newCopy();
     this.#adopted = new WeakSet();
-    this.#endPaging(end?.error ?? new ConnectionError("the state is closed, or belongs to another user now"));
+    this.#endPaging(end?.error ?? new ConnectionError("the state is closed, or the client is another user now"));
     this.#show({ ...UNLOADED, ...end });
     this.#advance();
   }
@@ -337,7 +337,7 @@ class FollowedState {
         settle(Number.isSafeInteger(answer?.version) ? answer.version : -1);
         this.#advance();
       };
-      question.answer.then((/** @type {any} */ text) => answered(parseOrText(text)), answered);
+      question.answer.promise.then((/** @type {any} */ text) => answered(parseOrText(text)), answered);
     }
   }
 
@@ -433,19 +433,5 @@ class FollowedState {
   /** @param {any} error */
   #fail(error) {
     for (const follower of this.followers) follower.fail(error);
-  }
-}
-
-/** A promise that nobody has to await. */
-class Deferred {
-  /** @type {(value?: any) => void} */
-  resolve;
-  /** @type {(why: Error) => void} */
-  reject;
-  /** @type {Promise<void>} */
-  promise = new Promise((resolve, reject) => Object.assign(this, { resolve, reject }));
-
-  constructor() {
-    this.promise.catch(() => {});
   }
 }

@@ -2,10 +2,11 @@
 
 import { now, sleep } from "../common.js";
 import { firstAnswer, HTTP_TIMEOUT_MS, request } from "../http.js";
-import { CHECK_EVERY_MS } from "./liveness.js";
 
 // After this time, a GET whose answer has not begun is sent again.
-const SECOND_GET_MS = 4000;
+const SECOND_GET_MS = 2000;
+// How often failing reads may make the client reconnect.
+const RECONNECT_EVERY_MS = 5000;
 
 /**
  * @typedef {object} HttpReaderHooks
@@ -47,8 +48,14 @@ export class HttpReader {
     const sentAt = now();
     const reading = new AbortController();
     let hasBegun = false;
-    const options = { credentials: phase.credentials, timeout: hooks.timeout, signal: reading.signal, onHeaders: () => (hasBegun = true) };
-    const answer = await firstAnswer(() => (hasBegun ? undefined : request(phase.address(query), options)), SECOND_GET_MS);
+    const attempt = (/** @type {boolean} */ isRepeat) => {
+      const { name, address, credentials } = hooks.phase();
+      if (hasBegun || name !== "open") return undefined;
+      // If the client's own node is frozen, a later repeat goes to the next one.
+      if (isRepeat) this.#liveness.scheduleTest(0);
+      return request(address(query), { credentials, timeout: hooks.timeout, signal: reading.signal, onHeaders: () => (hasBegun = true) });
+    };
+    const answer = await firstAnswer(attempt, SECOND_GET_MS);
     reading.abort();
     const { ok, status, isFromNode, isTimeout, origin } = answer;
     // After `renew`, the answer may be for the previous user.
@@ -56,7 +63,7 @@ export class HttpReader {
     // A node's rate limit applies only to reads, but a proxy's applies to connections too.
     if (!isFromNode) this.#dialer.applyRetryAfter(answer.waitMs, status);
     // A 410 means that the browser has another user's cookie. A read that always fails must not cause a reconnect loop.
-    if ((answer.endsConnection || status === 410) && now() - this.#reconnectedAt > CHECK_EVERY_MS && !(isTimeout && this.#liveness.hasAnswerSince(sentAt))) {
+    if ((answer.endsConnection || status === 410) && now() - this.#reconnectedAt > RECONNECT_EVERY_MS && !(isTimeout && this.#liveness.hasAnswerSince(sentAt))) {
       this.#reconnectedAt = now();
       if (isTimeout || origin !== undefined) hooks.abandon(answer);
       else hooks.reconnect();

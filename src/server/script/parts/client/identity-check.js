@@ -6,7 +6,7 @@ import { ConnectionError } from "../errors.js";
 
 // How long a client retries the application's URLs before it gives up a session whose cookie does not reach other nodes.
 const BOUND_SESSION_WAIT_MS = 2500;
-const COOKIE_ADVICE = 'If it uses a cookie: that reaches another host only with a Domain, and with credentials: "include"';
+const COOKIE_ADVICE = 'To send cookies to it, give them a Domain, and set credentials: "include"';
 
 export class IdentityCheck {
   /** True if only requests with the browser's cookie find the session. */

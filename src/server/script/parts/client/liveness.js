@@ -1,7 +1,8 @@
 // Notices that an open connection has died without an event.
 //
 // A node sends periodic heartbeats. If a connection looks dead, the client does not wait for the next one. It sends a
-// test, which is a request that the node answers on the connection.
+// test, which is a request that the node answers on the connection. While the node owes any answer, a short silence
+// already looks dead. A test overtakes the calls before it, so a slow handler causes no reconnect.
 
 import { AdaptiveTimeout, now } from "../common.js";
 
@@ -11,8 +12,7 @@ export const HEARTBEAT_S = 25;
 const OVERDUE_MS = HEARTBEAT_S * 1000 + 3000;
 // How long a connection that cannot be tested may be silent.
 const SILENCE_TIMEOUT_MS = 65_000;
-export const CHECK_EVERY_MS = 5000;
-// How long after a push the client tests a connection that has received nothing.
+// How long a connection may be silent before it is tested, after a push or while the client waits for an answer.
 export const TEST_AFTER_MS = 3000;
 const TEST_TIMEOUT_MS = 5000;
 
@@ -20,6 +20,7 @@ const TEST_TIMEOUT_MS = 5000;
  * @typedef {object} LivenessHooks
  * @property {() => Promise<unknown> | undefined} test Sends a test, and returns its answer. Returns undefined if the connection cannot be tested.
  * @property {() => number} idleMs Returns the time since a long transfer last occupied the connection.
+ * @property {() => boolean} awaitsAnswer
  * @property {() => void} sendHeartbeat Shows the node that the client is alive.
  * @property {() => void} onSilent Called when the connection counts as dead.
  */
@@ -129,10 +130,10 @@ export class Liveness {
   /** Acts on the silence so far: sends a heartbeat, tests the connection or drops it. Then plans the next check. */
   #check() {
     const left = Math.ceil(this.#silenceTimeout.ms - this.#silenceMs);
-    const untilOverdue = Math.ceil(OVERDUE_MS - this.#silenceMs);
+    const untilOverdue = Math.ceil((this.#hooks.awaitsAnswer() ? TEST_AFTER_MS : OVERDUE_MS) - this.#silenceMs);
     if (this.#silenceMs > HEARTBEAT_S * 1500) this.#hooks.sendHeartbeat();
     if (untilOverdue <= 0) this.scheduleTest(0);
-    if (left > 0) this.#checkTimer = setTimeout(() => this.#check(), Math.min(left, CHECK_EVERY_MS, untilOverdue > 0 ? untilOverdue : Infinity));
+    if (left > 0) this.#checkTimer = setTimeout(() => this.#check(), Math.min(left, TEST_AFTER_MS, untilOverdue > 0 ? untilOverdue : Infinity));
     else this.#timeOut();
   }
 

@@ -1,19 +1,11 @@
 // One phase of a client's state machine. It owns its timers and its connection.
 
-import { now } from "../common.js";
+import { now, setLongTimeout } from "../common.js";
 
 export class Phase {
   /** @type {any[]} */
   timers = [];
   since = now();
-  /** @type {import("../transports.js").Connection | undefined} */
-  connection = undefined;
-  /** @type {((more: object, parameters?: object) => string) | undefined} Returns the URL of a request of this connection. */
-  address = undefined;
-  /** @type {string | null | undefined} The encoded watch list with which the connection was opened. */
-  presenceFilter = undefined;
-  /** @type {RequestCredentials | undefined} */
-  credentials = undefined;
   /** @type {string | undefined} A session that the node has begun and the client has rejected. The close request names it. */
   unwantedSession = undefined;
 
@@ -23,14 +15,20 @@ export class Phase {
    */
   constructor(name, { connection, address, presenceFilter, credentials } = {}) {
     this.name = name;
-    Object.assign(this, { connection, address, presenceFilter, credentials });
+    /** @type {import("../transports.js").Connection | undefined} */
+    this.connection = connection;
+    /** @type {((more: object, parameters?: object) => string) | undefined} Returns the URL of a request of this connection. */
+    this.address = address;
+    /** @type {string | null | undefined} The encoded watch list with which the connection was opened. */
+    this.presenceFilter = presenceFilter;
+    /** @type {RequestCredentials | undefined} */
+    this.credentials = credentials;
   }
 
   /** @type {(ms: number, callback: () => void) => void} Calls `callback` in `ms`, if the phase lasts that long. */
   after(ms, callback) {
     const { timers } = this;
-    // `setTimeout` fires at once for a longer delay.
-    const timer = setTimeout(() => (timers.splice(timers.indexOf(timer), 1), callback()), Math.min(ms, 2 ** 31 - 1));
+    const timer = setLongTimeout(() => (timers.splice(timers.indexOf(timer), 1), callback()), ms);
     timers.push(timer);
   }
 }

@@ -1,6 +1,6 @@
 // Renews a client's credential before it expires, and resolves the promises of `renew`.
 
-import { now } from "../common.js";
+import { Deferred, now } from "../common.js";
 
 // How much later a credential must expire than the one that it replaces.
 const MIN_EXTENSION_MS = 1000;
@@ -8,8 +8,7 @@ const MIN_EXTENSION_MS = 1000;
 export class Renewal {
   /** The expiry of the last credential that was renewed. */
   #renewedExpiry = -Infinity;
-  /** @type {(() => void)[]} The functions that resolve the promises of `wait`. */
-  #waiting = [];
+  #finished = new Deferred();
 
   /**
    * Calls `renew` shortly before the credential expires, if the phase lasts that long.
@@ -29,11 +28,12 @@ export class Renewal {
 
   /** @type {() => Promise<void>} Waits for the next call of `finish`. */
   wait() {
-    return new Promise((resolve) => this.#waiting.push(resolve));
+    return this.#finished.promise;
   }
 
   /** Resolves the promises of `wait`, because the client has connected or has failed to. */
   finish() {
-    for (const resolve of this.#waiting.splice(0)) resolve();
+    this.#finished.resolve();
+    this.#finished = new Deferred();
   }
 }

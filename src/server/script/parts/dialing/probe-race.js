@@ -4,7 +4,7 @@
 // while an attempt is unanswered and between two rounds. A node that answers a probe wins, and gets the next attempt.
 
 import { withQuery } from "../address.js";
-import { now, parseOrText } from "../common.js";
+import { now, parseOrText, setLongTimeout } from "../common.js";
 import { request } from "../http.js";
 
 // How long an attempt may be unanswered before the first wave. Jitter adds up to half of that.
@@ -198,7 +198,7 @@ export class ProbeRace {
       this.#onWin(url, blamesTransport);
     };
     // A hidden page waits a second for the shortest timer.
-    if (left > 0) this.#timers.win = setTimeout(win, Math.min(left, 2 ** 31 - 1));
+    if (left > 0) this.#timers.win = setLongTimeout(win, left);
     else queueMicrotask(win);
   }
 }

@@ -4,7 +4,7 @@
 // A change or a load may contain one of the page's own changes, which is shown already. Only the handler's answer says
 // so. So whatever arrives waits briefly for the answers to the changes that were made before.
 
-import { now } from "../common.js";
+import { isObject, now } from "../common.js";
 
 // How long an incoming change waits for answers. A load waits until they have come, and so does a change that equals one of the page's own.
 const OWN_ANSWER_MS = 1000;
@@ -376,7 +376,7 @@ class RowWindow {
 
 /** The rows of a list that one follower wants. The window has those of all its followers. */
 export class RowDemand {
-  isPaging = false;
+  #isPaging = false;
   /** The size of a page, and how many rows the follower wants at first. */
   #rows = 0;
   /** How many of the newest rows it wants. */
@@ -406,7 +406,7 @@ export class RowDemand {
 
   /** @param {number} total How many rows the window will have. */
   beginPage(total) {
-    this.isPaging = true;
+    this.#isPaging = true;
     this.#newest = Math.max(this.#newest, Math.min(this.#rows, total));
   }
 
@@ -415,20 +415,20 @@ export class RowDemand {
    * @param {number} start
    */
   endPage(start) {
-    if (this.isPaging) this.#from = start;
-    this.isPaging = false;
+    if (this.#isPaging) this.#from = start;
+    this.#isPaging = false;
   }
 
   /** @param {number} rows */
   shrink(rows) {
-    this.isPaging = false;
+    this.#isPaging = false;
     this.#newest = rows;
     this.#from = Infinity;
   }
 
   /** @type {(copy: StateCopy) => number} Returns how many of the newest rows must stay. */
   rowsToKeep({ confirmed, window: { cursor } }) {
-    if (this.isPaging) return Infinity;
+    if (this.#isPaging) return Infinity;
     const paged = cursor === undefined ? [] : confirmed.filter((/** @type {any} */ row) => row[cursor] >= this.#from);
     return Math.max(this.#newest, paged.length);
   }
@@ -442,7 +442,7 @@ export function checkRows(rows) {
 
 /** @type {(loaded: any, shown: any) => boolean} Returns true if two values are equal, except for a `pending: false` that a reducer has added. */
 function isSameJson(loaded, shown) {
-  if (typeof loaded !== "object" || typeof shown !== "object" || loaded === null || shown === null) return loaded === shown;
+  if (!isObject(loaded) || !isObject(shown)) return loaded === shown;
   if (Array.isArray(loaded) !== Array.isArray(shown) || (Array.isArray(loaded) && loaded.length !== shown.length)) return false;
   return Object.keys({ ...loaded, ...shown }).every((key) => isSameJson(loaded[key], shown[key]) || (key === "pending" && !(key in loaded) && !shown[key]));
 }

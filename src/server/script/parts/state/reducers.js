@@ -1,14 +1,10 @@
 // The reducers of a shared state: a table by name, or one function for a raw route.
 
+import { isObject } from "../common.js";
 import { eventOf } from "../events.js";
 
 /** No reducer fits a change, so a load must bring it. That is no error of the application. */
 export class MissingReducer extends Error {}
-
-/** @type {(reducers: unknown) => boolean} */
-export function isTable(reducers) {
-  return typeof reducers === "object" && reducers !== null;
-}
 
 /**
  * Returns one function that applies any change.
@@ -29,8 +25,8 @@ export function reducerOf(reducers) {
 
 /** @param {any} table */
 function checkTable(table) {
-  const hasFunctions = isTable(table) && !Array.isArray(table) && Object.values(table).every((reduce) => typeof reduce === "function");
+  const hasFunctions = isObject(table) && !Array.isArray(table) && Object.values(table).every((reduce) => typeof reduce === "function");
   if (!hasFunctions || "onChange" in table || "onError" in table) {
-    throw new TypeError("`follow` needs a function for each name of a change, such as { added: (state, data) => ... }, and then its options");
+    throw new TypeError("`follow` needs reducers, such as { added: (state, data) => ... }, and then its options");
   }
 }

@@ -23,7 +23,7 @@ export class Database {
   write(work) {
     return this.#transact("readwrite", (pushes, writing) => new Promise((resolve, reject) => {
       writing.oncomplete = resolve;
-      writing.onabort = () => reject(writing.error ?? new Error("the browser stored nothing"));
+      writing.onabort = () => reject(writing.error ?? new Error("the browser's storage has failed"));
       work(pushes);
       // Otherwise the transaction waits for callbacks, which never run once the user has left the page.
       writing.commit?.();
@@ -77,6 +77,5 @@ function resultOf(request) {
   return new Promise((resolve, reject) => {
     request.onsuccess = () => resolve(request.result);
     request.onerror = () => reject(request.error);
-    request.onblocked = () => reject(new Error("another page holds an older store"));
   });
 }

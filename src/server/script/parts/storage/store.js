@@ -3,7 +3,7 @@
 // A write to localStorage is complete when the call returns. IndexedDB may lose what a page writes just before the user
 // leaves it. So localStorage has each change of the pushes as well, until IndexedDB has confirmed it.
 
-import { parseOrText, randomId } from "../common.js";
+import { isObject, parseOrText, randomId } from "../common.js";
 
 /**
  * @typedef {object} SavedPush
@@ -101,9 +101,6 @@ export class StorageNamespace {
 export class TabStore {
   /** Called if another page has taken this store over, because it considered this page closed. */
   onTakenOver = () => {};
-  /** @type {string | null} The position as this page has found it, and as it has last written it. */
-  found = null;
-  written = null;
   #page = randomId();
   #order = 0;
   /** @type {Map<number, { push: SavedPush | null }>} The changes that IndexedDB has not confirmed. Null removes a push. */
@@ -119,13 +116,14 @@ export class TabStore {
     this.namespace = namespace;
     this.id = id;
     this.#scopedId = `${namespace.name} ${id}`;
+    /** The position as this page has found it, and as it has last written it. */
     this.found = this.written = localStorage.getItem(this.#name);
   }
 
   /** @returns {any} What the page before has saved, if anything. */
   get state() {
     const state = parseOrText(this.found);
-    return typeof state === "object" && state !== null ? state : undefined;
+    return isObject(state) ? state : undefined;
   }
 
   /** True if another page has written to the tab store. A sign-out or the user may also have emptied it, which is no takeover. */
