@@ -315,6 +315,34 @@ export const CALL_CASES = {
     await world.clock.pass(1000);
     assert.deepEqual(added.answer, { version: 1, data: 1 });
   },
+
+  async "calls that wait behind slow ones do not time out, unless the page has set a timeout"(world) {
+    const room = (await openApp(world)).client.subscribe(ROOM);
+    await world.clock.pass(1000);
+    world.cluster.handlerMs = 16_000;
+    const calls = [1, 2, 3, 4].map(() => watch(world, room.call("ping")));
+    const urgent = watch(world, room.call("ping", null, { timeout: 40_000 }));
+    await world.clock.pass(70_000);
+    assert.deepEqual(calls.map(({ answer }) => answer), [null, null, null, null]);
+    assert.equal(urgent.error.name, "TimeoutError");
+  },
+
+  async "a removal that a page has missed ends its channel, unless the page has called renew() since"(world) {
+    const { client } = await openApp(world);
+    const room = client.subscribe(ROOM);
+    const states = [];
+    for (const renews of [true, false]) {
+      await world.clock.pass(1000);
+      world.line.set("down");
+      await world.clock.pass(1000);
+      world.cluster.removePerson("ana", ROOM);
+      world.line.set("up");
+      if (renews) client.renew();
+      await world.clock.pass(10_000);
+      states.push(room.state);
+    }
+    assert.deepEqual(states, ["subscribed", "refused"]);
+  },
 };
 
 function openApp(world, options = {}) {

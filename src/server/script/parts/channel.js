@@ -59,6 +59,8 @@ export class Channel {
   /** @type {{ name?: string, readonly?: string, joined?: boolean }} The node's last outcome: the topic of "@me", why the client may not push, and whether the application has joined. */
   #lastOutcome = {};
   #renewedAt = -Infinity;
+  /** True from the page's `renew()` until the node has admitted the channel again. */
+  #isRenewing = false;
   #timer = undefined;
   #wake = () => {};
   #channels;
@@ -248,6 +250,7 @@ export class Channel {
     }
     this.guardFailures.end();
     if (position === undefined) return undefined;
+    this.#isRenewing = false;
     const isFirst = this.#joinedSession !== this.#requestedSession;
     this.#joinedSession = this.#requestedSession;
     // If the topic keeps no history, the new session may have missed messages. If messages follow a gap, the gap was already reported.
@@ -270,11 +273,11 @@ export class Channel {
 
   /**
    * Ends the listeners that the node has admitted. The others ask again, because the removal may be older than they
-   * are. That includes a listener that continues where an earlier page load has stopped.
+   * are. That includes a listener that continues where an earlier page load has stopped, and one that was renewed.
    * @param {Error} why
    */
   revoke(why) {
-    const isAdmitted = (/** @type {Listener} */ { phase, state }) => phase === "open" || (phase === "behind" && state === "subscribed");
+    const isAdmitted = (/** @type {Listener} */ { phase, state }) => phase === "open" || (phase === "behind" && state === "subscribed" && !this.#isRenewing);
     this.end(why, this.listeners.filter(isAdmitted));
   }
 
@@ -346,8 +349,9 @@ export class Channel {
     for (const listener of this.listeners) listener.setState("subscribing");
   }
 
-  /** Subscribes again for the listeners that have ended. */
+  /** Subscribes again for the listeners that have ended, and for those that an unread removal would end. */
   resubscribeEnded() {
+    this.#isRenewing = true;
     const ended = this.#ended.splice(0);
     for (const listener of ended) this.add(listener);
     for (const listener of ended) listener.setState("subscribing");

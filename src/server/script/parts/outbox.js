@@ -420,6 +420,8 @@ export class Questions {
   #number = 0;
   #outbox;
   #open = new Map();
+  /** When the oldest call was last answered. The node runs calls one after the other, so the next one began then. */
+  #advancedAt = -Infinity;
   #isConnected;
 
   /**
@@ -479,6 +481,7 @@ export class Questions {
 
   receive(frame) {
     const { answer, error } = frame;
+    if (answer === this.#oldestCall()) this.#advancedAt = now();
     this.#settle(answer, error === undefined ? null : readRefusal(error, frame), readMessage(frame));
   }
 
@@ -489,7 +492,7 @@ export class Questions {
 
   /**
    * Registers a question, and times it out. With `waitsOffline`, the time runs only while a node has the question and can answer.
-   * A long transfer extends the timeout, unless the application has set it as a deadline.
+   * A long transfer or the answer to an earlier call extends the timeout, unless the application has set it as a deadline.
    * @type {(key: string, question: any, store: () => Promise<any>) => Promise<any>}
    */
   #await(key, question, store) {
@@ -497,7 +500,8 @@ export class Questions {
     const wait = (ms = question.ms) => {
       const wasRunning = isRunning();
       const end = () => {
-        const left = question.isDeadline ? 0 : question.ms - this.#outbox.idleMs(!question.isStored && this.#isConnected());
+        const idleMs = Math.min(now() - this.#advancedAt, this.#outbox.idleMs(!question.isStored && this.#isConnected()));
+        const left = question.isDeadline ? 0 : question.ms - idleMs;
         if (!wasRunning || !isRunning()) wait();
         else if (left > 0) wait(Math.ceil(left));
         else this.#settle(key, new TimeoutError(`no answer came within ${question.ms} ms`));
@@ -513,6 +517,12 @@ export class Questions {
       if (!question.isDeadline && this.#open.has(key)) wait();
     }, (error) => this.#settle(key, error));
     return question.answer.promise;
+  }
+
+  /** @returns {string | undefined} The key of the first open question that the application has asked. */
+  #oldestCall() {
+    for (const [key, { shown }] of this.#open) if (shown !== INTERNAL) return key;
+    return undefined;
   }
 
   #settle(key, error, answer) {
