@@ -19,7 +19,6 @@
 mod backoff;
 mod channels;
 mod connector;
-mod credentials;
 mod current_user;
 mod duplicates;
 mod errors;

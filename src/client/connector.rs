@@ -1,5 +1,7 @@
 //! Opens connections to nodes, over TCP or TLS, and makes requests with the headers that the application adds.
 
+pub(super) mod credentials;
+
 use std::{
     fmt, io,
     net::{IpAddr, SocketAddr},
@@ -34,13 +36,8 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{
-    credentials::{Fetch, fetch},
-    errors::ConnectError,
-    machine::Dial,
-    progress::Metered,
-    shared::Shared,
-};
+use self::credentials::{Fetch, fetch};
+use super::{errors::ConnectError, machine::Dial, progress::Metered, shared::Shared};
 use crate::{
     base::{dial, pem},
     proto::wire::postman,

@@ -48,8 +48,8 @@ const MAX_REDIRECTS: usize = 5;
 /// How long a request may be silent once the client has lost its node.
 const AFTER_LOSS: Duration = Duration::from_secs(1);
 
-/// After this time, a read whose answer has not begun is sent again.
-const SECOND_READ_AFTER: Duration = Duration::from_secs(2);
+/// After this time, a read whose answer has not begun is sent again. A shorter one would repeat loads that are only slow.
+const SECOND_READ_AFTER: Duration = Duration::from_secs(4);
 
 /// How many repeats of a read wait for `SECOND_READ_AFTER`. Each further wait is twice as long as the last, which
 /// bounds the requests to a slow database.

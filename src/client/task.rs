@@ -22,8 +22,7 @@ use tokio_tungstenite::tungstenite::{
 use tracing::{Instrument, debug, debug_span, warn};
 
 use super::{
-    connector::{Address, Connector, PROBE, Socket, TRACKING_ID},
-    credentials,
+    connector::{Address, Connector, PROBE, Socket, TRACKING_ID, credentials},
     machine::{ClientMachine, Dial, Transmit},
     nodes::{ProbeRace, ProbeResult, Rejection},
     polls::{Polls, TRANSPORT},

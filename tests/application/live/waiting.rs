@@ -101,13 +101,17 @@ fn a_load_that_gets_no_answer_is_sent_again_within_seconds() {
     let cluster = Cluster::builder(1).mount(app).start().unwrap();
     cluster.run(async {
         let ana = cluster.connect(0, "/live").await.unwrap();
-        to_hang.store(2, SeqCst);
+        for (held_up, seconds) in [(1, 6), (2, 9)] {
+            to_hang.store(held_up, SeqCst);
 
-        let loading = async { ana.shared_state::<u32>("/counter").await.unwrap() };
-        let counter = tokio::time::timeout(6 * SECOND, loading).await.unwrap();
+            let loading = async { ana.shared_state::<u32>("/counter").await.unwrap() };
+            let counter = tokio::time::timeout(seconds * SECOND, loading).await.unwrap();
 
-        assert_eq!(to_hang.load(SeqCst), 0);
-        assert_eq!(counter.current().unwrap(), 7);
+            assert_eq!(to_hang.load(SeqCst), 0);
+            assert_eq!(counter.current().unwrap(), 7);
+            drop(counter);
+            sleep(SECOND).await;
+        }
     });
 }
 

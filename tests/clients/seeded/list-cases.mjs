@@ -16,21 +16,21 @@ export const LIST_CASES = {
     assert.equal(list.state?.length, 3);
   },
 
-  async "a load that meets frozen nodes three times is done after 6 s, and a slow one is repeated ever less often"(world) {
+  async "a load that meets frozen nodes twice is done after 8 s, and a slow one is repeated ever less often"(world) {
     const { cluster, clock } = world;
     const { follow } = await openList(world, 3);
     const [serve, askedAt] = [cluster.request.bind(cluster), []];
-    let lost = 3;
+    let lost = 2;
     cluster.request = (request, to) => (request.query.has("X-Exosphere-State") && askedAt.push(clock.now) <= lost ? () => {} : serve(request, to));
     const list = follow(50);
-    await clock.pass(6500);
+    await clock.pass(8500);
     assert.equal(list.state?.length, 3);
     list.close();
     askedAt.length = 0;
     lost = Infinity;
     follow(50);
     await clock.pass(24_000);
-    assert.deepEqual(askedAt.map((at) => Math.round((at - askedAt[0]) / 1000)), [0, 2, 4, 6, 10, 18]);
+    assert.deepEqual(askedAt.map((at) => Math.round((at - askedAt[0]) / 1000)), [0, 4, 8, 12, 20]);
   },
 
   async "the reducer of a call reports its error once, and the change is still made"({ open, clock }) {

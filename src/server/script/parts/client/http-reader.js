@@ -3,8 +3,8 @@
 import { now, sleep } from "../common.js";
 import { firstAnswer, HTTP_TIMEOUT_MS, request } from "../http.js";
 
-// After this time, a GET whose answer has not begun is sent again.
-const SECOND_GET_MS = 2000;
+// After this time, a GET whose answer has not begun is sent again. A shorter one would repeat loads that are only slow.
+const SECOND_GET_MS = 4000;
 // How often failing reads may make the client reconnect.
 const RECONNECT_EVERY_MS = 5000;
 
@@ -50,12 +50,17 @@ export class HttpReader {
     let hasBegun = false;
     const attempt = (/** @type {boolean} */ isRepeat) => {
       const { name, address, credentials } = hooks.phase();
-      if (hasBegun || name !== "open") return undefined;
-      // If the client's own node is frozen, a later repeat goes to the next one.
+      if (hasBegun || name !== "open" || reading.signal.aborted) return undefined;
+      // The client's own node may be frozen.
       if (isRepeat) this.#liveness.scheduleTest(0);
       return request(address(query), { credentials, timeout: hooks.timeout, signal: reading.signal, onHeaders: () => (hasBegun = true) });
     };
-    const answer = await firstAnswer(attempt, SECOND_GET_MS);
+    const repeatAtNextNode = async () => {
+      while (!reading.signal.aborted && (hooks.phase() === phase || hooks.phase().name !== "open")) await sleep(100);
+      return attempt(false) ?? repeating;
+    };
+    const repeating = firstAnswer(attempt, SECOND_GET_MS);
+    const answer = await Promise.race([repeating, repeatAtNextNode()]);
     reading.abort();
     const { ok, status, isFromNode, isTimeout, origin } = answer;
     // After `renew`, the answer may be for the previous user.

@@ -7,7 +7,8 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::http::HeaderMap;
 use tracing::warn;
 
-use super::{connector::Connector, shared::Shared};
+use super::Connector;
+use crate::client::shared::Shared;
 
 /// How long a reconnect waits for a new value, if the previous one may still be used.
 const REUSE_AFTER: Duration = Duration::from_secs(2);
@@ -16,10 +17,14 @@ const REUSE_AFTER: Duration = Duration::from_secs(2);
 const FETCH_AGAIN_AFTER: Duration = Duration::from_secs(4);
 
 /// The application's function that fetches the value of a header.
-pub(super) type Fetch = dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync;
+pub(in crate::client) type Fetch =
+    dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync;
 
 /// Returns the headers for an attempt to connect. Falls back to the previous values if a fetch fails or is slow.
-pub(super) async fn for_attempt(shared: &Shared, connector: &Connector) -> io::Result<HeaderMap> {
+pub(in crate::client) async fn for_attempt(
+    shared: &Shared,
+    connector: &Connector,
+) -> io::Result<HeaderMap> {
     let fetched =
         shared.update_without_waking(|machine, _| mem::take(&mut machine.renewal.fetched));
     let has_just_failed =
