@@ -292,7 +292,10 @@ impl BoundSession {
             && !lacks_request;
         let permission_check = may_cache_permit.then(|| PermissionCheck::now(&requester));
         let permit = directory.admit_to_channel(&requester, topic, context.intent).await?;
+        // A reader's next call may be refused, and a remembered answer must not do that.
+        let is_reader = permit.allowed().is_some_and(|allowed| !allowed.may_write);
         if let Some(permission_check) = permission_check
+            && !is_reader
             && !directory.hub.gate().permit_lifetime(&permit).is_zero()
             && let Some(channel) = Self::admitted(directory, self.id(), &permit)
         {

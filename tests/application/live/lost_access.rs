@@ -151,6 +151,23 @@ fn invalidating_a_state_shows_a_new_role_without_ending_the_subscription() {
     });
 }
 
+#[test]
+fn a_viewer_who_was_refused_can_write_as_soon_as_the_guard_allows_it() {
+    let (builder, database) = site();
+    let cluster = builder.remember_access(10 * SECOND).start().unwrap();
+    *database.lock().unwrap() = Right::Read;
+    cluster.run(async {
+        let bob = cluster.connect(0, "/live").await.unwrap();
+        let room = bob.subscribe("/room/1").await.unwrap();
+        let refused = room.call::<usize>("say", "hello").await.unwrap_err();
+        assert_eq!(refused.code(), Some("forbidden"));
+
+        *database.lock().unwrap() = Right::Write;
+
+        room.call::<usize>("say", "hello").await.unwrap();
+    });
+}
+
 #[cfg(feature = "socketio")]
 #[test]
 fn a_refused_socket_io_client_gets_its_answer_and_no_further_event() {
