@@ -295,6 +295,10 @@ impl Application for Routes {
                 directory.spawn_reauthorization(id, topic, first_answer_signal);
             }
         }
+        // Clients of gRPC, Socket.IO and plain HTTP connect to a channel's own path, and never subscribe to it.
+        if session.is_some() && route().is_some_and(|route| route.handler().is_channel()) {
+            directory.watch_version(permit.topic(), permit.requester());
+        }
         Some(GatedMailbox::new(mailbox, permit, session, hub))
     }
 

@@ -197,6 +197,35 @@ fn a_key_that_ends_in_a_random_id_names_a_call_whatever_its_data_and_session() {
     assert_ne!(first, ids("k1")[0]);
 }
 
+#[cfg(feature = "live")]
+#[test]
+fn a_shared_state_is_checked_while_only_a_socket_io_client_reads_it() {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use exosphere::{
+        Versioned,
+        live::{self, App, Channel, anyone},
+    };
+
+    static LOADS: AtomicUsize = AtomicUsize::new(0);
+
+    async fn load() -> live::Result<Versioned> {
+        LOADS.fetch_add(1, Ordering::Relaxed);
+        Ok(Versioned::new(1, "delivered"))
+    }
+
+    let app = App::new().channel("/parcel", Channel::new(anyone).load(load));
+    let cluster = Cluster::builder(7).mount(app).socket_io(SocketIo::new).start().unwrap();
+    let client = cluster.socket_io_client(0, "/parcel", json!({}));
+    cluster.run_for(25 * SECOND);
+    assert_eq!(LOADS.load(Ordering::Relaxed), 2);
+    assert_eq!(client.received(), [], "a version alone is no event");
+
+    client.close();
+    cluster.run_for(60 * SECOND);
+    assert_eq!(LOADS.load(Ordering::Relaxed), 2, "the check ends with the last reader");
+}
+
 #[test]
 fn a_client_that_leaves_or_is_disconnected_does_not_reconnect() {
     let (cluster, [ana, bob]) = start(5, true);
