@@ -388,3 +388,23 @@ async fn a_client_is_told_if_the_answer_to_its_event_is_lost() {
     assert_eq!(line.order("huge").await[0]["error"], "answer_lost");
     assert_eq!(shop.orders(), ["tea", "large", "huge"]);
 }
+
+#[tokio::test]
+async fn a_malformed_packet_is_logged_with_its_user_and_without_its_payload() {
+    let log = support::Log::default();
+    let _log = tracing::subscriber::set_default(log.clone());
+    let shop = Shop::start("malformed").await;
+    // Other tests of this process share the limit of one such line a second.
+    let logged = async {
+        while !log.has("violated the protocol") {
+            let mut line = Line::socket(shop.addresses[0]).await;
+            line.connect(json!({ "token": "bob" })).await;
+            line.send(r#"421["who",{"latitude":NaN}]"#).await;
+            let Line::Socket(client) = line else { panic!("it is no WebSocket") };
+            assert_eq!(client.closed().await, 1002);
+        }
+    };
+    tokio::time::timeout(support::TIMEOUT, logged).await.unwrap();
+    assert!(log.line_with("violated the protocol").contains(r#"user="bob""#));
+    assert!(!log.has("latitude"));
+}

@@ -316,3 +316,18 @@ impl Channel {
         self.feed.hub().set_connection(self.feed.key(), connection);
     }
 }
+
+/// Logs that a connection has ended because its client violated the protocol. `handshake_user` is the user of its first
+/// HTTP request. A user who has signed in with a token is known only to the connection's `channels`.
+pub(super) fn warn_of_violation(channels: &[Channel], handshake_user: Option<&Principal>) {
+    static WARNINGS: LazyLock<WarningLimiter> = LazyLock::new(WarningLimiter::default);
+    let Some(clients) = WARNINGS.count(clock::now()) else { return };
+    let user = channels.iter().find_map(|channel| channel.user.as_ref()).or(handshake_user);
+    let user = user.map(Principal::as_str);
+    warn!(
+        user,
+        clients,
+        "a Socket.IO client has violated the protocol and is disconnected: check whether it sends invalid JSON such as \
+         `NaN`, a reserved event name, attachments beyond the limits, or two polls at once"
+    );
+}

@@ -30,7 +30,7 @@ use tokio::sync::oneshot;
 
 use super::{
     Endpoint, Settings,
-    channel::{Channel, DirectPacket},
+    channel::{Channel, DirectPacket, warn_of_violation},
     connect::path_of,
     packet::{self, EnginePacket, Malformed, Parser, Sink},
     peers::PeerRequest,
@@ -455,6 +455,9 @@ impl EngineConnection {
         state.awaited_acks.clear();
         state.wake();
         drop(state);
+        if why == End::Malformed {
+            warn_of_violation(&channels, self.client.holder().principal.as_ref());
+        }
         for channel in channels {
             channel.feed.detach(why.detachment());
         }
