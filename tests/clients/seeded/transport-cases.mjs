@@ -230,4 +230,18 @@ export const ON_EACH_TRANSPORT = {
     await clock.pass(1000);
     assert.deepEqual([(await pages).map(({ messages }) => messages.map(({ message }) => message).join()), heard, errors.length], [["1,2", "1,2"], [3], 5]);
   },
+
+  async "a state whose load gets no answer says so at the first timeout"({ open, clock, cluster }) {
+    const { client, hellos } = await open();
+    const serve = cluster.request.bind(cluster);
+    cluster.request = (request, to) => (request.query.has("X-Exosphere-State") ? () => {} : serve(request, to));
+    const errors = [];
+    const list = client.follow(BOARD, reduce, { onError: (error) => errors.push(error) });
+    await clock.pass(26_000);
+    assert.deepEqual([client.state, hellos.length, list.view.status, errors.length], ["connected", 1, "loading", 1]);
+    assert.match(list.view.error.message, /cannot be loaded: no answer/);
+    cluster.request = serve;
+    await clock.pass(20_000);
+    assert.deepEqual([list.view.status, list.view.error, errors.length], ["ready", null, 1]);
+  },
 };

@@ -121,13 +121,13 @@ export async function readPage(get, limit, before) {
 /** @type {(get: SessionGet, topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} */
 export async function readState(get, topic, { known, rows }) {
   const query = { "X-Exosphere-State": known, "X-Exosphere-Rows": rows, "X-Exosphere-Channel": encodeURIComponent(topic) };
-  const { text, status, code, reason, refusal, why = "the answer is not from a node with states", waitMs } = await get(query);
+  const { text, status, code, reason, refusal, why = "the answer is not from a node with states", waitMs, isTimeout } = await get(query);
   const loaded = parseOrText(text);
   if (Number.isSafeInteger(loaded?.version)) return loaded;
   // After a 401, the client connects again with a newer credential.
   if (refusal !== undefined && status !== 401) throw Object.assign(refusal, { waitMs });
   if (code === 4403) throw new Refusal(reason);
-  throw Object.assign(new ConnectionError(`the state of ${topic} cannot be loaded: ${why}; trying again`, { status }), { waitMs });
+  throw Object.assign(new ConnectionError(`the state of ${topic} cannot be loaded: ${isTimeout ? "no answer" : why}; trying again`, { status }), { waitMs, isTimeout });
 }
 
 /** @type {(url: string, init: RequestInit) => Promise<Response>} Follows a redirect only to a node of the same origin. */

@@ -398,7 +398,8 @@ class FollowedState {
       if (copy !== this.#copy) return undefined;
       const isRefused = error instanceof Refusal && !error.temporary;
       if (isRefused && !load.isPage) return this.#restart({ status: "refused", error });
-      const isLasting = copy.handleFailure(error.waitMs ?? 0).isLasting || isRefused;
+      // A single timeout has already taken longer than several other failures.
+      const isLasting = copy.handleFailure(error.waitMs ?? 0).isLasting || isRefused || error.isTimeout;
       if (isLasting && load.isPage && (isRefused || this.#paging !== null)) {
         Object.assign(copy, { wantedRows: 0, failures: 0, isPagingRefused: isRefused });
         this.#endPaging(error);
