@@ -262,6 +262,27 @@ export const FINDING_A_NODE = {
     assert.deepEqual(got, ["meanwhile"]);
   },
 
+  async "a page whose POSTs a node refuses gets the node's reason, and none that has passed"({ open, clock, cluster, line }) {
+    const serve = cluster.request.bind(cluster);
+    const refuse = (to) => (to.head(503, { "X-Atmosphere-error": "the sign-in has failed" }), to.end(), () => {});
+    for (const { refusingMs, reason } of [{ refusingMs: 20_000, reason: /the sign-in has failed/ }, { refusingMs: 200, reason: /the node is silent/ }]) {
+      const losses = [];
+      const { client, unload } = await open({ onState: (state, error) => state === "reconnecting" && losses.push(error.message) });
+      if (client.transport === "websocket") return;
+      cluster.request = (request, to) => (request.method === "POST" ? refuse(to) : serve(request, to));
+      client.push("refused");
+      await clock.pass(refusingMs);
+      cluster.request = serve;
+      await clock.pass(2000);
+      line.set("dead");
+      client.push("unanswered");
+      await clock.pass(20_000);
+      assert.match(losses[0], reason);
+      line.set(null);
+      unload();
+    }
+  },
+
   async "a line with long round trips is only slow"({ open, clock, cluster, line }) {
     cluster.setNodes(urls(hosts(3)));
     for (const latencyMs of [700, 2000, 4000]) {

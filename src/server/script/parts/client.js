@@ -89,7 +89,7 @@ export class Client {
       idleMs: () => postman.outbox.idleMs(true),
       awaitsAnswer: () => postman.questions.isAnyOpen,
       sendHeartbeat: () => this.#phase.connection.sendHeartbeat?.(),
-      onSilent: () => this.#abandon({ why: "the node is silent", isTimeout: true }),
+      onSilent: () => this.#abandon({ why: this.#phase.connection?.postFailure ?? "the node is silent", isTimeout: true }),
     });
     this.#reader = new HttpReader(this, this.#dialer, this.#liveness, {
       phase: () => this.#phase,

@@ -59,6 +59,7 @@ const CLIENT_HEARTBEAT_MS = 10_000;
  * @property {(hello: any) => void} handleHello
  * @property {(code?: number) => void} close With 1000, it ends the session.
  * @property {boolean} isOpen
+ * @property {string} [postFailure] Why the last POST has failed, if it has.
  * @property {boolean} [isUntestable] True if other tabs listen in its place, if an answer shows only once it is complete, or if
  * the application takes long for each request.
  * @property {number} [expectedPostMs] How long a short POST may take, judging by the last request.
@@ -193,6 +194,8 @@ class HttpConnection {
   #restart = { at: -Infinity, pauseMs: 0, isDue: false };
   /** Twice the duration of the last short POST. `authenticate` and the guards run for each POST. */
   expectedPostMs = 0;
+  /** @type {string | undefined} */
+  postFailure;
 
   constructor(address, hooks, isStreamed) {
     this.#address = address;
@@ -384,6 +387,7 @@ class HttpConnection {
     let failures = 0;
     do {
       const refusal = await this.#postBatch();
+      this.postFailure = refusal?.why;
       failures = refusal === null ? 0 : failures + 1;
       // The session is gone, or belongs to another user. A node with replication lag also answers 410 for a moment.
       if (refusal?.status === 410 && failures > 2) this.#handleLoss({});
