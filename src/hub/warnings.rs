@@ -201,11 +201,11 @@ incidents! {
     UnservedTopic, "unserved_topic": "a backend has published to a path that no channel or route serves: compare it with \
         the patterns of the `App`";
     State, "state": "loading a state failed";
-    StateLoads, "state_loads": "clients wait too long for their states: raise `Builder::state_loads`, or share loads \
-        with `Versioned::same_for_all`";
-    StateChecks, "state_checks": "the checks of states fall behind, so unpublished changes show late: give them a cheap \
-        query and a longer interval with `Channel::version` (`Builder::state_version` without an `App`), or raise \
-        `Builder::state_loads`";
+    StateLoads, "state_loads": "clients wait too long for their states: first look at the warning `state` and at the \
+        database. If loads are fast, raise `Builder::state_loads`, or share loads with `Versioned::same_for_all`";
+    StateChecks, "state_checks": "the checks of states fall behind, so unpublished changes show late: first look at the \
+        warning `state` and at the database. If that is healthy, give the checks a cheap query and a longer interval with \
+        `Channel::version` (`Builder::state_version` without an `App`), or raise `Builder::state_loads`";
     Events, "events": "dropped events for operators, because too many came at once: use the metrics for counts";
 }
 
@@ -216,6 +216,14 @@ mod tests {
     #[test]
     fn the_advice_for_late_checks_names_the_setting_of_a_channel() {
         assert!(Incident::StateChecks.texts().1.contains("`Channel::version`"));
+    }
+
+    #[test]
+    fn the_advice_for_late_loads_names_the_database_before_the_limit() {
+        for incident in [Incident::StateLoads, Incident::StateChecks] {
+            let (before, _) = incident.texts().1.split_once("`Builder::state_loads`").unwrap();
+            assert!(before.contains("the warning `state` and at the database"), "{before}");
+        }
     }
 
     #[test]
