@@ -286,9 +286,8 @@ impl BoundSession {
             }
             return Ok(None);
         }
-        // A node that has adopted the session lacks the request that guards read.
-        let is_away = || directory.hub.read(|core| core.attachment_of(self.id())).is_none();
-        if latest.is_none() && gate.covers(topic) && is_away() {
+        // A node that has adopted the session, or is just attaching it, lacks the request that guards read.
+        if latest.is_none() && gate.covers(topic) {
             return Err(client_moving_refusal());
         }
         let requester = latest.map_or_else(|| self.session.requester(), |(requester, _)| requester);

@@ -32,7 +32,7 @@ use crate::{
     id::{Principal, PushKey, TopicName},
     message::{Message, refusal::code},
     proto::{
-        Close, Core, Memberships,
+        Close, CloseCode, Core, Memberships,
         wire::channels::{Envelope, Outcome},
     },
 };
@@ -269,7 +269,15 @@ impl BoundSession {
         context: CheckContext,
     ) -> Result<AccessPermit, Denial> {
         let directory = self.session.directory();
-        let mut requester = self.session.requester();
+        let mut requester = match self.session.requester_for_channels() {
+            Some(requester) => requester,
+            // The node is just attaching the session. This denial decides nothing, so the gate is asked again.
+            None if context.phase == SessionPhase::Connected => {
+                let close = Close::new(CloseCode::TryAgainLater, "the client is still connecting");
+                return Err(Denial::of_close(RefusalCause::Authentication, close));
+            }
+            None => self.session.requester(),
+        };
         // The request may be on a node that has died.
         let lacks_request = !requester.has_request() && directory.hub.gate().authenticate.is_some();
         let user = requester.holder().principal.as_ref();

@@ -178,6 +178,17 @@ impl Session {
         requester.unwrap_or_else(|| Requester::without_request(self.latest_principal()))
     }
 
+    /// Returns the client as guards see it, or `None` if the guards of channels would miss its request.
+    ///
+    /// A node stores the request just after it has attached the session, so even a connected client may have none yet.
+    pub(super) fn requester_for_channels(&self) -> Option<Requester> {
+        match self.directory().requesters.latest(self.id()) {
+            Some((requester, _)) => Some(requester),
+            None if self.hub().gate().covers_any() => None,
+            None => Some(self.requester()),
+        }
+    }
+
     /// Runs a task for this session's client. The node's shutdown waits for it.
     pub(crate) fn spawn(&self, span: Span, task: impl Future<Output = ()> + Send + 'static) {
         self.directory().clients.spawn(span, task);

@@ -140,7 +140,8 @@ impl ClusterLookup {
     /// Asks the gate once whether the connection `key` may still read a topic whose delivery is held back. If so,
     /// resumes delivery and presence updates. If the gate refuses, removes the session from the topic.
     ///
-    /// Returns false if the gate must be asked again: it could not decide, or the user or claims changed meanwhile.
+    /// Returns false if the gate must be asked again: it could not decide, the client's request is not stored yet, or
+    /// the user or claims changed meanwhile.
     async fn try_reauthorize(
         self: &Arc<Self>,
         session: SessionId,
@@ -154,7 +155,7 @@ impl ClusterLookup {
         let (Some(choice), Some(client)) = (self.hub.read(held), self.session(session)) else {
             return true; // The topic is no longer held back, or the session is gone.
         };
-        let requester = client.requester();
+        let Some(requester) = client.requester_for_channels() else { return false };
         let intent = Intent::Further { is_write: false };
         let answer = if topic.starts_with(USERS) {
             Ok(()) // The session belongs to this user.
