@@ -8,6 +8,7 @@ mod listening;
 
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
+pub(super) use self::calling::ignored_answer;
 pub use self::listening::{Heard, Listener, Presence};
 use super::{
     channels::{ENDED, Hold, Holder},

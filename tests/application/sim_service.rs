@@ -268,3 +268,44 @@ fn the_refusal_of_one_channel_too_many_says_to_unsubscribe() {
         assert!(error.ends_with("unsubscribe from a channel first"), "{error}");
     });
 }
+
+#[test]
+fn a_change_with_a_reducer_returns_with_its_committed_form() {
+    // The published change has no reducer, so only a load brings it, well after the answer.
+    async fn store(State(db): Db, Data(item): Data<u32>) -> Result<Changed> {
+        db.items.lock().unwrap().push(item + 100);
+        Ok(Changed::new(1, NOISE, 0_usize))
+    }
+    let list = Channel::new(anyone).load(load).on("added", store);
+    let app = App::with_state(Arc::<Database>::default()).channel("/list", list);
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let list = client.shared_state::<Vec<u32>>("/list").reduce(ADDED, Vec::push).await.unwrap();
+
+        list.change::<()>("added", 1).await.unwrap();
+
+        assert_eq!(list.current().unwrap(), [101]);
+    });
+}
+
+#[test]
+fn a_caller_that_wants_no_answer_accepts_any() {
+    async fn count(State(db): Db) -> Result<usize> {
+        Ok(db.items.lock().unwrap().len())
+    }
+    async fn store(State(db): Db, Data(item): Data<u32>) -> Result<Changed> {
+        db.items.lock().unwrap().push(item);
+        Ok(Changed::new(1, ADDED, item).answer("stored"))
+    }
+    let list = Channel::new(anyone).load(load).on("count", count).on("store", store);
+    let app = App::with_state(Arc::<Database>::default()).channel("/list", list);
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let list = client.shared_state::<Vec<u32>>("/list").await.unwrap();
+
+        list.call::<()>("count", ()).await.unwrap();
+        assert_eq!(list.change::<()>("store", 7).await.unwrap().version, 1);
+    });
+}

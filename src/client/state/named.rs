@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fmt, pin::Pin, sync::Arc, time::Duration};
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -13,7 +16,7 @@ use crate::{
         errors::{CallError, SubscribeError},
         handle::Client,
         shared::{InNewSession, Shared},
-        subscribing::{Listener, Presence},
+        subscribing::{Listener, Presence, ignored_answer},
     },
     message::{JsonError, Message, Refusal, event::Event},
 };
@@ -191,7 +194,7 @@ impl<S: Clone> LiveState<S> {
     }
 
     /// Calls a handler that returns `Changed`, and returns the new version and the answer. If `name` has a reducer, the
-    /// state shows the change at once. Otherwise this returns once the state has that version, or 5 s after the answer.
+    /// state shows the change at once. This returns once the state has the committed version, or 5 s after the answer.
     /// While the client is offline, the change waits.
     ///
     /// # Errors
@@ -207,10 +210,8 @@ impl<S: Clone> LiveState<S> {
         name: &str,
         data: impl Serialize,
     ) -> Result<Committed<A>, CallError> {
-        let (committed, hidden) = self.commit(name, data).await?;
-        if let Some(number) = hidden {
-            self.wait_until_shown(number, SHOWN_WITHIN).await;
-        }
+        let (committed, number) = self.commit(name, data).await?;
+        self.wait_until_shown(number, SHOWN_WITHIN).await;
         Ok(committed)
     }
 
@@ -231,26 +232,23 @@ impl<S: Clone> LiveState<S> {
     ) -> Result<Committed<A>, CallError> {
         let began = clock::now();
         let answer = self.0.inner.channel.shared.within(within, self.commit(name, data)).await;
-        let (committed, hidden) = answer.ok_or(CallError::TimedOut { within })??;
-        if let Some(number) = hidden {
-            let left = within.saturating_sub(clock::now() - began);
-            self.wait_until_shown(number, left.min(SHOWN_WITHIN)).await;
-        }
+        let (committed, number) = answer.ok_or(CallError::TimedOut { within })??;
+        let left = within.saturating_sub(clock::now() - began);
+        self.wait_until_shown(number, left.min(SHOWN_WITHIN)).await;
         Ok(committed)
     }
 
-    /// Sends a change, and returns the answer. Also returns the change's number if no reducer shows it yet.
+    /// Sends a change, and returns the answer and the change's number.
     async fn commit<A: DeserializeOwned>(
         &self,
         name: &str,
         data: impl Serialize,
-    ) -> Result<(Committed<A>, Option<u64>), CallError> {
+    ) -> Result<(Committed<A>, u64), CallError> {
         let inner = &*self.0.inner;
         let call = Message::json(&(name, data))?;
         let shown = (inner.read)(&call.parse_json()?);
         let (permit, envelope) = inner.channel.begin_call(call).await?;
         self.check_user()?;
-        let is_hidden = shown.is_none();
         // Without a reducer, nothing shows. The answer's version still reveals a change that was never published.
         let shown = shown.unwrap_or(NamedChange { name: "", data: Value::Null });
         let number = inner.follower.lock().add_own_change(shown);
@@ -266,10 +264,16 @@ impl<S: Clone> LiveState<S> {
         let reason = "the handler has not returned `Changed`".to_owned();
         let answer = answer.ok_or(JsonError::Read { reason })?;
         record_version(answer.parse_json::<Value>()?["version"].as_u64());
-        Ok((answer.parse_json()?, is_hidden.then_some(number)))
+        let committed = match ignored_answer() {
+            Some(data) => {
+                Committed { version: answer.parse_json::<Committed<IgnoredAny>>()?.version, data }
+            }
+            None => answer.parse_json()?,
+        };
+        Ok((committed, number))
     }
 
-    /// Waits until the state has this client's change with this `number`, or has ended.
+    /// Waits until the confirmed state has this client's change with this `number`, or has ended.
     async fn wait_until_shown(&self, number: u64, within: Duration) {
         let mut status = self.0.status.clone();
         let is_missing = || self.0.inner.follower.lock().is_unconfirmed(number);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 
 use super::Channel;
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
 };
 
 impl Channel {
-    /// Calls a handler of this channel, and returns its answer as an `A`. Write `call::<()>` for a handler without one.
+    /// Calls a handler of this channel, and returns its answer as an `A`. `call::<()>` ignores the answer, if any.
     ///
     /// While the client is offline, the call waits. Calls to one channel run in the order in which they were made.
     ///
@@ -52,7 +53,8 @@ impl Channel {
     ) -> Result<A, CallError> {
         let (permit, envelope) = self.begin_call(Message::json(&(name, data))?).await?;
         let answer = self.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
-        Ok(answer.unwrap_or_else(|| Message::text("null")).parse_json()?)
+        let answer = answer.unwrap_or_else(|| Message::text("null"));
+        Ok(ignored_answer().map_or_else(|| answer.parse_json(), Ok)?)
     }
 
     /// Does the same as [`call`](Self::call), and gives up after `within`. The time in which a long message occupies
@@ -118,4 +120,10 @@ impl Channel {
             _ => CallError::Refused(Refusal::new(reason)),
         })
     }
+}
+
+/// Returns the value of an answer type that holds nothing, such as `()`. It stands for any answer, so that a handler
+/// can gain one without breaking deployed clients.
+pub(in crate::client) fn ignored_answer<A: DeserializeOwned>() -> Option<A> {
+    if size_of::<A>() == 0 { serde_json::from_value(Value::Null).ok() } else { None }
 }
