@@ -16,7 +16,7 @@ use tokio::{
 };
 use tokio_tungstenite::tungstenite::{
     self, Message,
-    http::HeaderMap,
+    http::{HeaderMap, StatusCode},
     protocol::{CloseFrame, frame::coding::CloseCode},
 };
 use tracing::{Instrument, debug, debug_span, warn};
@@ -38,6 +38,9 @@ use crate::{
 
 /// How long the client may take to notify a node that the session ends.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+
+/// The pauses before the client repeats the request that ends its session.
+const CLOSE_BACKOFF: Backoff = Backoff::from_millis(50, 400);
 
 /// How long a client that receives may send nothing. The node's pings wait behind a long message, or
 /// behind those that the application has yet to take.
@@ -163,20 +166,31 @@ impl ClientTask {
         }
     }
 
-    /// Ends a session by a request, at the first node that answers.
+    /// Ends a session by a request, at the first node that answers. Starts over while any node answers 503, so the
+    /// caller must limit the time.
     async fn end_session(&self, session: SessionId, last_endpoint: &Endpoint) {
         let protocol_headers =
             [(TRACKING_ID, Some(session.to_string())), (TRANSPORT, Some("close".to_owned()))];
         let mut others = self.shared.read(|machine| machine.nodes.all());
         others.retain(|other| !other.has_origin_of(&last_endpoint.address));
         let within = if others.is_empty() { CLOSE_WITHIN } else { CLOSE_WITHIN / 2 };
-        for address in [last_endpoint.address.clone()].into_iter().chain(others) {
-            let endpoint = self.endpoint(&address, last_endpoint.credentials.lock().clone());
-            let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Close);
-            let answer = requests.send(&protocol_headers, Some(Bytes::new()), within).await;
-            if answer.is_ok_and(|answer| !answer.status.is_server_error()) {
+        let addresses = [vec![last_endpoint.address.clone()], others].concat();
+        for pause in CLOSE_BACKOFF.pauses() {
+            let mut may_repeat = false;
+            for address in &addresses {
+                let endpoint = self.endpoint(address, last_endpoint.credentials.lock().clone());
+                let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Close);
+                let answer = requests.send(&protocol_headers, Some(Bytes::new()), within).await;
+                let Ok(HttpResponse { status, .. }) = answer else { continue };
+                if !status.is_server_error() {
+                    return;
+                }
+                may_repeat |= status == StatusCode::SERVICE_UNAVAILABLE;
+            }
+            if !may_repeat {
                 return;
             }
+            sleep(pause).await;
         }
     }
 

@@ -15,7 +15,11 @@ use exosphere::{
     live::*,
     sim::Cluster,
 };
-use tokio::time::{sleep, timeout};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, duplex},
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 const NOISE: Event<usize> = Event::new("noise");
 const ADDED: Event<u32> = Event::new("added");
@@ -307,5 +311,38 @@ fn a_caller_that_wants_no_answer_accepts_any() {
 
         list.call::<()>("count", ()).await.unwrap();
         assert_eq!(list.change::<()>("store", 7).await.unwrap().version, 1);
+    });
+}
+
+#[test]
+fn a_polling_client_repeats_its_close_after_a_503() {
+    let cluster = start(&Arc::default());
+    let entrance = cluster.entrance();
+    let is_busy = Arc::new(AtomicBool::new(false));
+    let is_proxy_busy = Arc::clone(&is_busy);
+    let (to_proxy, mut at_proxy) = mpsc::unbounded_channel();
+    let builder = Client::builder(["ws://127.0.0.1:1/live"]).dial_with(move |_| {
+        let (near, far) = duplex(64 << 10);
+        if is_proxy_busy.load(Relaxed) {
+            let _ = to_proxy.send(far);
+        } else {
+            assert!(entrance.accept(0, far));
+        }
+        Ok(near)
+    });
+    cluster.run(async {
+        let client = builder.long_polling_only().await.unwrap();
+        sleep(SECOND).await; // Now only the close needs a new connection.
+        is_busy.store(true, Relaxed);
+        let proxy = async {
+            for _ in 0..5 {
+                let mut connection = at_proxy.recv().await.expect("the client repeats its close");
+                connection.read_u8().await.unwrap();
+                let busy = b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n";
+                connection.write_all(busy).await.unwrap();
+                let _ = connection.read_to_end(&mut Vec::new()).await; // The client hangs up.
+            }
+        };
+        timeout(3 * SECOND, async { tokio::join!(client.close(), proxy) }).await.unwrap();
     });
 }
