@@ -406,8 +406,12 @@ impl HttpResponse {
         from.at(url.filter(|_| self.status == StatusCode::SERVICE_UNAVAILABLE)?)
     }
 
-    /// Returns the sentence with which a node explains a refusal.
+    /// Returns the sentence with which a node explains a refusal. A proxy's error page is left out, because it would
+    /// break the lines of a log.
     pub(super) fn reason(&self) -> &str {
+        if !self.is_from_node && self.body.trim_start().starts_with('<') {
+            return "an error page of a proxy";
+        }
         let text = self.refusal.as_deref().map_or(&*self.body, Refusal::reason);
         text[..text.floor_char_boundary(Self::MAX_REASON_BYTES)].trim()
     }
@@ -425,4 +429,16 @@ fn read_refusal(body: &[u8]) -> Option<Refusal> {
     }
     let Fields { error, message, data, temporary } = serde_json::from_slice(body).ok()?;
     Some(Refusal::of_parts(message, temporary, Details { code: Some(error), data }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_page_of_a_proxy_is_one_short_line() {
+        let page = b"<html><body><h1>503</h1>\nNo server is available.\n</body></html>\n";
+        let answer = HttpResponse::new(StatusCode::SERVICE_UNAVAILABLE, &HeaderMap::new(), page);
+        assert_eq!(answer.reason(), "an error page of a proxy");
+    }
 }

@@ -1,5 +1,7 @@
 //! [`Refusal`]: why the application refuses something, in words for people and as a code for programs.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
@@ -105,6 +107,13 @@ impl Refusal {
     }
 }
 
+impl fmt::Display for Refusal {
+    /// Writes the reason.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)
+    }
+}
+
 #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node refuses"))]
 impl Refusal {
     /// Adds a code, unless the refusal has one.
@@ -196,6 +205,11 @@ mod tests {
     fn a_refusal_without_a_code_is_stored_as_released_versions_store_it() {
         assert_eq!(Refusal::new("no").encode(), "no");
         assert_eq!(Refusal::temporary("no").encode(), "no\u{2063}");
+    }
+
+    #[test]
+    fn a_refusal_displays_its_reason() {
+        assert_eq!(Refusal::temporary("no").with_code("low").to_string(), "no");
     }
 
     #[test]
