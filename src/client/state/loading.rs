@@ -31,7 +31,7 @@ const BACKOFF: Backoff = Backoff::from_millis(125, 5_000);
 /// Loads a state's version over HTTP, and the state too unless its version is `known`. Retries until a node answers or
 /// refuses, or until no data has arrived for `within`.
 ///
-/// Passes each failure but the first to `on_failure`. A single one is normal when the client changes nodes.
+/// Passes each failure to `on_failure`, except a first quick one, which is normal when the client changes nodes.
 pub(super) async fn load<S: DeserializeOwned>(
     channel: &Channel,
     Request { known, rows }: Request,
@@ -58,7 +58,9 @@ pub(super) async fn load<S: DeserializeOwned>(
             return Err(failure.map_or(SubscribeError::TimedOut, SubscribeError::Denied));
         }
         let mut wait = pause;
+        let began = clock::now();
         let answer = reader.get(&own, ANSWER_WITHIN.min(left(&reader))).await;
+        let has_timed_out = clock::now() - began >= ANSWER_WITHIN;
         let cause = match answer {
             Ok(answer) => {
                 let json: Value = serde_json::from_str(&answer.body).unwrap_or_default();
@@ -88,7 +90,7 @@ pub(super) async fn load<S: DeserializeOwned>(
             Err(error) => Some(unavailable(error.to_string())),
         };
         if let Some(cause) = cause
-            && mem::replace(&mut has_failed, true)
+            && (mem::replace(&mut has_failed, true) || has_timed_out)
         {
             on_failure(cause);
         }
