@@ -58,3 +58,20 @@ async fn people_are_listed_with_their_attributes_and_counted_in_the_metrics() {
 
     assert_eq!(metrics().await.as_deref(), Some("exosphere_people 2"));
 }
+
+#[cfg(all(feature = "client", feature = "live"))]
+#[tokio::test]
+async fn people_are_listed_with_what_their_channel_shows() {
+    use exosphere::live::{Allow, App, Channel};
+
+    let room = Channel::new(async || Ok(Allow::write().show("agent", true))).presence();
+    let place = Place::new("people-shown");
+    let tower = Tower::start(place.node().mount(App::new().channel("/room", room))).await;
+    let client = exosphere::client::Client::builder([format!("ws://{}/live", tower.http)]);
+    let client = client.await.unwrap();
+    client.subscribe("/room").await.unwrap();
+
+    let page = tower.get("/api/v1/people?topic=/room").await;
+
+    assert_eq!(page["items"][0]["attributes"], json!({ "agent": true }), "{page}");
+}

@@ -514,7 +514,8 @@ fn presence_sentence(
     }
 }
 
-/// Builds the operator's report on a present person, without the library's internal attributes.
+/// Builds the operator's report on a present person: with what the channel shows, and without the library's internal
+/// attributes.
 fn person_report((person, session_count): (Person, usize)) -> PersonReport {
     let attributes = person
         .attributes
@@ -525,6 +526,6 @@ fn person_report((person, session_count): (Person, usize)) -> PersonReport {
         principal: person.principal.as_ref().map(ToString::to_string),
         sessions: person.sessions.iter().map(ToString::to_string).collect(),
         session_count,
-        attributes: attributes.collect(),
+        attributes: attributes.chain(person.shown()).collect(),
     }
 }

@@ -8,8 +8,8 @@ import type {
 
 /**
  * Gives the components below it one client. With `url`, it connects once it is mounted, and closes the client when it
- * is unmounted or when `url` or a setting changes. Callbacks in `options` may change freely, or come later. Without a
- * `url`, it waits for one. With `client`, you own it.
+ * is unmounted or when `url` or a setting changes. Callbacks and `watch` in `options` may change freely, or come later.
+ * Without a `url`, it waits for one. With `client`, you own it.
  */
 export function ExosphereProvider(props: {
   url?: string | string[] | null;

@@ -33,8 +33,8 @@ export function ExosphereProvider(props) {
   const user = "user" in props ? props.user ?? null : undefined;
   const latest = useLatest(options);
   const latestUser = useLatest(user);
-  // Callbacks may change without a new connection. JSON leaves them out.
-  const settings = given === undefined && url !== undefined && url !== null ? JSON.stringify([url, options]) : null;
+  // Callbacks and the watch list may change without a new client. JSON leaves them out.
+  const settings = given === undefined && url !== undefined && url !== null ? JSON.stringify([url, { ...options, watch: undefined }]) : null;
   const [made, setMade] = useState(null);
   const existing = given ?? (made?.settings === settings ? made.client : null);
   useEffect(() => {
@@ -373,17 +373,24 @@ function end(scope) {
 }
 
 /**
- * Connects again for the callbacks that a connection depends on, if they come after the client.
+ * Connects again for the callbacks and the watch list that a connection depends on, if they come after the client.
  * @param {UserScope["client"]} client
  * @param {import("./exosphere.js").Options<any, any>} options
  */
-function useLateOptions(client, { parameters, onPresence }) {
+function useLateOptions(client, { parameters, onPresence, watch }) {
   const [hasParameters, wantsPresence] = [parameters !== undefined, onPresence !== undefined];
   const had = useRef(hasParameters);
   useEffect(() => {
     if (had.current !== hasParameters) client?.renew();
     had.current = hasParameters;
   }, [client, hasParameters]);
+  const watched = JSON.stringify(watch ?? null);
+  const lastWatched = useRef(watched);
+  useEffect(() => {
+    if (client === null || lastWatched.current === watched) return;
+    lastWatched.current = watched;
+    client.watch(JSON.parse(watched) ?? undefined);
+  }, [client, watched]);
   useEffect(() => (wantsPresence ? client?.on("presence", () => {}) : undefined), [client, wantsPresence]);
 }
 

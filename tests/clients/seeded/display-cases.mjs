@@ -121,6 +121,22 @@ export const DISPLAY_CASES = {
     assert.deepEqual([mistake.state, counts, client.presence?.count], ["refused", [1], 1]);
   },
 
+  async "a new watch list keeps the provider's client, and its waiting calls"({ mount, clock, cluster, line, handled }) {
+    let channel;
+    let online;
+    const onPresence = ({ people }) => (online = people.map(({ principal }) => principal));
+    const page = mount(({ useChannel }) => (channel = useChannel(TOPIC)), ({ watch }) => ({ watch, onPresence }));
+    await page.render({ watch: ["ana"] });
+    line.set("down");
+    channel.push("waits").catch(() => {});
+    await page.render({ watch: ["bob"] });
+    line.set("up");
+    await clock.pass(10_000);
+    cluster.write({ presence: "/live", count: 2, people: [{ principal: "ana" }, { principal: "bob" }] });
+    await clock.pass(1000);
+    assert.deepEqual([handled(), online], [["ana: waits"], ["bob"]]);
+  },
+
   async "joined and left are the changes since the last list"({ open, clock, cluster }) {
     const calls = [];
     const names = (people) => people.map(({ principal }) => principal).join("");
