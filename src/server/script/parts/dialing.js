@@ -151,7 +151,10 @@ export class Dialer {
     // A probe may have ruled out the last URL that was left.
     if (this.#candidates.length === 0) this.#resetTried();
     this.url = this.#candidates.reduce((best, url) => (nodes.retryAfterOf(url) < nodes.retryAfterOf(best) ? url : best));
-    return nodes.retryAfterOf(this.url) * (1 + Math.random() / 10) + Math.min(LONGEST_DELAY_MS, ms) * (0.5 + Math.random() / 2);
+    const retryAfter = nodes.retryAfterOf(this.url);
+    // A short `Retry-After` counts towards the longest delay. Half of that delay remains, to spread the clients out.
+    const longest = LONGEST_DELAY_MS - Math.min(retryAfter, LONGEST_DELAY_MS / 2);
+    return retryAfter * (1 + Math.random() / 10) + Math.min(longest, ms) * (0.5 + Math.random() / 2);
   }
 
   /** @type {(waitMs?: number, status?: number) => void} Blocks the current URL for `waitMs`. A rate limit (429) blocks the learned URLs too. */
