@@ -296,6 +296,9 @@ mutate 'a session waits for ever for what another node handled' core/sweep.rs \
 mutate 'a session is closed whatever it has pushed' core/pushes.rs \
   's/if self\.is_idle\(session\) \{/if true {/' \
   a_session_ends_once_all_its_pushes_are_handled
+mutate 'the last messages of a session wait for its last owner' core/reading/final_messages.rs \
+  's/fence\.blocks_delivery = false;//' \
+  a_client_that_moves_while_its_session_ends_gets_its_last_messages
 mutate 'the index of a large topic misses a session that moves' core.rs \
   's/self\.update_position_index\(session, topic\);/let _ = topic;/' \
   a_session_that_moves_leaves_the_index_of_a_large_topic

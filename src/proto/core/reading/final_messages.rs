@@ -39,6 +39,10 @@ impl Core {
     /// acknowledgements.
     pub(in crate::proto::core) fn read_final_messages(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
+        if let Some(fence) = self.waits.fence_mut(session) {
+            // The last owner's report would come too late. A repeated message is better than a lost one.
+            fence.blocks_delivery = false;
+        }
         let mut batch = Box::<Batch>::default();
         if self.replica.session(session).is_some_and(|record| record.ready) {
             for topic in self.replica.topics_of(session).to_vec() {

@@ -289,6 +289,26 @@ fn a_session_can_be_closed_from_any_node() {
 }
 
 #[test]
+fn a_client_that_moves_while_its_session_ends_gets_its_last_messages() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.attach(1);
+    let now = nodes.now;
+    nodes.get(1).set_ready(session(), now);
+    nodes.settle();
+
+    nodes.get(2).attach(Some(session()), session(), "/a", &Holder::default(), now);
+    let farewell = nodes.get(1).send(session(), Message::from("bye"), None, now).unwrap();
+    nodes.get(1).close(session(), CloseReason::Application, now);
+    nodes.settle();
+
+    let last_words = nodes.get(2).outputs().events.iter().find_map(|event| match event {
+        CoreEvent::LastWords { batch, .. } => Some(batch.entries[0].id()),
+        _ => None,
+    });
+    assert_eq!(last_words, Some(farewell));
+}
+
+#[test]
 fn a_session_stays_closed_if_its_claim_arrives_after_the_close() {
     let mut nodes = Nodes::new([1]);
     nodes.attach(1);
