@@ -190,10 +190,22 @@ async function prepareNginx(file) {
   return ["-p", home, "-e", "stderr", "-c", file, "-g", "daemon off; user root; pid pid;"];
 }
 
-/** Loads the page and its files through the proxy, one after the other. Throws at the first failure. */
-export async function loadPage() {
+/**
+ * Runs a command, and returns how many milliseconds it took. Throws if it fails.
+ * A shell takes the time: with thousands of clients, this process may notice the command's end seconds late.
+ *
+ * @param {string[]} command
+ * @param {NodeJS.ProcessEnv} [env]
+ */
+async function timed(command, env) {
+  const { stderr } = await execute("bash", ["-c", 'LC_ALL=C TIMEFORMAT="took %R"; time "$@"', "timed", ...command], { env });
+  return Math.round(1000 * Number(/took ([\d.]+)\n$/.exec(stderr)[1]));
+}
+
+/** Loads the page and its files through the proxy, one after the other. Returns the milliseconds, or throws at the first failure. */
+export function loadPage() {
   const files = ["/", "/theme.css", "/page.js", "/exosphere.mjs"].map((path) => SITE + path);
-  await execute("curl", ["--fail", "--fail-early", "--no-progress-meter", "--noproxy", "*", ...files]);
+  return timed(["curl", "--fail", "--fail-early", "--no-progress-meter", "--noproxy", "*", ...files]);
 }
 
 /**
@@ -214,7 +226,7 @@ export async function inService({ name, address, isHealthy }) {
 }
 
 /**
- * Runs a recipe of the manual through the proxy, with another event and other values. Throws if the recipe fails.
+ * Runs a recipe of the manual through the proxy, with another event and other values. Returns the milliseconds, or throws.
  *
  * @param {"sh" | "python"} language
  * @param {string} event
@@ -229,7 +241,7 @@ async function runRecipe(language, event, replacements) {
     recipe = recipe.replace(old, replacement);
   }
   const env = { ...process.env, NODES: CONTROL, TOKEN: tokenOf("PUBLISH"), no_proxy: "*" };
-  await execute(language === "sh" ? "sh" : "python3", ["-c", recipe], { env });
+  return timed([language === "sh" ? "sh" : "python3", "-c", recipe], env);
 }
 
 /**
@@ -244,8 +256,8 @@ export async function callByCurl(call, body) {
   await execute("curl", [...options, "--noproxy", "*", ...request, `${CONTROL}/api/v1/${call}`]);
 }
 
-/** @type {(text: string) => Promise<void>} Notifies the user `ana`. */
+/** @type {(text: string) => Promise<number>} Notifies the user `ana`. */
 export const notifyByPython = (text) => runRecipe("python", "notified", { "Your export is ready": text });
 
-/** @type {(topic: string, text: string) => Promise<void>} */
+/** @type {(topic: string, text: string) => Promise<number>} */
 export const publishByCurl = (topic, text) => runRecipe("sh", "posted", { "/orders/17": topic, '"state": "paid"': `"text": "${text}"`, "paid-17": text });

@@ -23,7 +23,7 @@ const TOPIC = "/project/apollo";
 const MAX_DELAY_MS = 15_000;
 /** The time between two calls of one kind. A slow call does not hold up the next. */
 const PACE_MS = 1000;
-/** @type {Record<string, (text: string) => Promise<void>>} */
+/** @type {Record<string, (text: string) => Promise<number>>} Each returns how many milliseconds it took. */
 const CALLS = { page: loadPage, curl: (text) => publishByCurl(TOPIC, text), python: notifyByPython };
 /** @type {Record<string, string[]>} The texts of the calls that have succeeded. */
 const done = { page: [], curl: [], python: [] };
@@ -164,9 +164,8 @@ async function underLoad(name, maxDelayMs, fault) {
   const logged = logOf("proxy").length;
   /** @type {(kind: string, text: string) => Promise<void>} */
   const call = async (kind, text) => {
-    const began = performance.now();
-    await CALLS[kind](text);
-    slowestMs[kind] = Math.max(slowestMs[kind], Math.round(performance.now() - began));
+    const tookMs = await CALLS[kind](text);
+    slowestMs[kind] = Math.max(slowestMs[kind], tookMs);
     done[kind].push(text);
   };
   const calls = [];
