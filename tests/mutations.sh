@@ -143,6 +143,9 @@ mutate 'a snapshot does not say what was lost' replication/snapshot.rs \
   's/\.filter\(\|lost\| \*\*lost != Position::new\(\)\)/.filter(|_| false)/'
 mutate 'a snapshot does not say what was closed' replica/closes.rs \
   's/needed\.map\(part\)/needed.take(0).map(part)/'
+mutate 'a snapshot lacks a close that waits' replica/closes.rs \
+  's/\.chain\(deferred\)/.chain(deferred.take(0))/' \
+  a_snapshot_contains_a_close_that_waits_for_a_push
 mutate 'the parts of two snapshots mix' replication/peers/snapshots.rs \
   's/arriving\.as_ref\(\)\.is_none_or\(\|older\| older\.number < number\)/arriving.is_none()/; s/if snapshot\.number > number \{/if false {/'
 mutate 'operations are applied while a snapshot is taken over' core/links.rs \

@@ -16,19 +16,31 @@ use crate::{
 };
 
 /// A close that waits for pushes which its node did not know.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(in crate::proto) struct DeferredClose {
     /// The node that notifies the session's handler.
     pub(in crate::proto) owner: NodeId,
     pub(in crate::proto) reason: CloseReason,
     /// When this node has last claimed the session in order to run those pushes.
     pub(in crate::proto) claimed_at: Option<Instant>,
+    /// The operation of the close, and the operations that its node knew. `None` if only the owner defers the close.
+    operation: Option<(MessageId, Position)>,
+}
+
+impl DeferredClose {
+    /// Returns the snapshot part that replaces the close's operation, unless a peer at position `have` has that.
+    fn part(&self, session: SessionId, have: &Position) -> Option<SnapshotPart> {
+        let (by, knew) = self.operation.clone().filter(|&(by, _)| !have.covers(by))?;
+        let closed = Closed { owner: self.owner, reason: self.reason, by };
+        // The session's own parts say which pushes are handled.
+        Some(SnapshotPart::ClosedKnowing { session, closed, knew, handled: HandledKeys::default() })
+    }
 }
 
 impl Replica {
     /// Returns the close that waits for a session's pushes, if one does.
-    pub(in crate::proto) fn deferred_close(&self, session: SessionId) -> Option<DeferredClose> {
-        self.deferred_closes.get(&session).copied()
+    pub(in crate::proto) fn deferred_close(&self, session: SessionId) -> Option<&DeferredClose> {
+        self.deferred_closes.get(&session)
     }
 
     /// Returns the sessions whose closes wait for their pushes.
@@ -48,7 +60,7 @@ impl Replica {
         self.known_before_pause = self.known.clone();
     }
 
-    /// Returns the snapshot parts for the recently closed sessions, for a peer at position `have`.
+    /// Returns the snapshot parts for the recent closes, including deferred ones, for a peer at position `have`.
     ///
     /// A close that names the pushes which its node `knew` is included even if the peer has it. The peer may have
     /// deferred that close, and still needs to know which pushes are handled.
@@ -64,7 +76,8 @@ impl Replica {
                 if needs_keys { tombstone.handled.clone() } else { HandledKeys::default() };
             SnapshotPart::closing(session, tombstone.closed, tombstone.knew.clone(), handled)
         };
-        needed.map(part).collect()
+        let deferred = self.deferred_closes.iter().filter_map(|(&id, close)| close.part(id, have));
+        needed.map(part).chain(deferred).collect()
     }
 
     /// Closes a session, whichever node has claimed it, so the outcome does not depend on the order of arrival.
@@ -93,7 +106,8 @@ impl Replica {
             }
         };
         if is_deferred {
-            return self.defer_close(id, closed.owner, closed.reason);
+            let operation = knew.map(|knew| (closed.by, knew));
+            return self.defer_close(id, closed.owner, closed.reason, operation);
         }
         if let Some(first) = self.deferred_close(id) {
             closed.owner = first.owner;
@@ -164,7 +178,8 @@ impl Replica {
                 && (view.covers(push) || !has_origin_of(view, push))
         };
         if self.owner(id) == Some(own) && self.try_keep_uncovered_pushes(id, is_known) {
-            self.defer_close(id, own, CloseReason::Other);
+            let operation = None; // The sender has forgotten it.
+            self.defer_close(id, own, CloseReason::Other, operation);
         } else {
             let notifying_node = None; // The session's owner notifies the handler.
             self.remove_session(id, notifying_node, CloseReason::Other);
@@ -188,9 +203,17 @@ impl Replica {
         true
     }
 
-    fn defer_close(&mut self, id: SessionId, owner: NodeId, reason: CloseReason) {
-        let close = DeferredClose { owner, reason, claimed_at: None };
-        self.deferred_closes.entry(id).or_insert(close);
+    /// Records that a close waits. Of several closes, the first one counts.
+    fn defer_close(
+        &mut self,
+        id: SessionId,
+        owner: NodeId,
+        reason: CloseReason,
+        operation: Option<(MessageId, Position)>,
+    ) {
+        let first = DeferredClose { owner, reason, claimed_at: None, operation: None };
+        let close = self.deferred_closes.entry(id).or_insert(first);
+        close.operation = close.operation.take().or(operation);
         self.changes.push_back(Change::CloseDeferred(id));
     }
 

@@ -131,6 +131,7 @@ impl Replica {
                 self.apply_close(session, closed, knew, now)
             }
             SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
+                self.merge_inbox(restoring, now); // The last session's pushes may defer this close.
                 self.merge_close(session, closed, knew, handled, now);
             }
             SnapshotPart::Lost { topic, before } => self.restore_lost(&topic, before),

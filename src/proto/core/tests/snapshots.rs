@@ -95,6 +95,20 @@ fn a_session_ends_if_a_later_snapshot_lacks_it() {
 }
 
 #[test]
+fn a_snapshot_contains_a_close_that_waits_for_a_push() {
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    let now = nodes.now;
+    assert_eq!(nodes.get(1).push(attachment, &KEY, &Message::from("p"), now), Push::Accepted);
+    nodes.get(2).close(session(), CloseReason::Application, now);
+    nodes.settle_where(|from, _, _| from == 2);
+
+    let copy = copy_of(nodes.get(1), now);
+    assert!(copy.open_push(session(), &KEY).is_some(), "the push is still to be handled");
+    assert!(copy.is_ended(session()), "no client may resume the session");
+}
+
+#[test]
 fn a_snapshot_contains_the_key_of_a_trimmed_message() {
     let mut nodes = Nodes::new([1]);
     let cause = Cause::published(KEY);
