@@ -302,6 +302,9 @@ mutate 'a session is closed whatever it has pushed' core/pushes.rs \
 mutate 'the last messages of a session wait for its last owner' core/reading/final_messages.rs \
   's/fence\.blocks_delivery = false;//' \
   a_client_that_moves_while_its_session_ends_gets_its_last_messages
+mutate 'a node whose claim came late was no owner' core/disk/recording.rs \
+  's/known > claim && known\.node != node/$& \&\& false/' \
+  a_dead_node_whose_claim_came_late_may_have_sent_a_gap
 mutate 'the index of a large topic misses a session that moves' core.rs \
   's/self\.update_position_index\(session, topic\);/let _ = topic;/' \
   a_session_that_moves_leaves_the_index_of_a_large_topic

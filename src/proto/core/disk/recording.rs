@@ -40,8 +40,15 @@ impl Core {
             }
             Op::SessionClaimed(claimed) => {
                 if claimed.session.presence == Presence::Attached {
-                    let SessionRecord { id, ref path, .. } = claimed.session;
-                    let resumed = self.replica.session(id).is_some();
+                    let SessionRecord { id, ref path, claim, .. } = claimed.session;
+                    let known = self.replica.session(id).map(|known| known.claim);
+                    let resumed = known.is_some();
+                    // An outdated claim takes the session from no owner, so no owner would record the move. But its
+                    // node has served the client, and may have sent it a gap.
+                    if known.is_some_and(|known| known > claim && known.node != node) {
+                        let moved = SessionEvent::Step(What::Claimed { by: node });
+                        self.flight_recorder.record(id, moved);
+                    }
                     self.emit_event(|| {
                         let path = path.as_ref().into();
                         NodeEvent::SessionAttached { session: id, node, path, resumed }

@@ -241,6 +241,31 @@ fn a_client_whose_node_died_gets_its_messages_on_another() {
     assert_eq!(nodes.outcome(owed), Outcome::Acknowledged);
 }
 
+/// Goal: a node that had the client only briefly counts as an owner, even if its claim arrived too late to win.
+#[test]
+fn a_dead_node_whose_claim_came_late_may_have_sent_a_gap() {
+    let (mut nodes, _) = begin();
+    nodes.join(1);
+    let dropped = nodes.publish_one(3);
+    for _ in 0..10 {
+        nodes.publish_one(3);
+    }
+    let (now, holder) = (nodes.now, Holder::default());
+    let mut attach = |id| nodes.get(id).attach(Some(session()), session(), "/a", &holder, now).key;
+    attach(2);
+    attach(1);
+    let key = attach(1);
+    // The client brings the position that it had after the gap on node 2.
+    let mut after_gap = Position::new();
+    after_gap.pass(dropped);
+    nodes.get(1).recover(key, Some(&after_gap));
+    nodes.settle();
+    nodes.kill(2);
+    let explanation = nodes.explain(dropped);
+    assert_eq!(explanation.outcome, Outcome::Unknown, "{explanation:?}");
+    assert!(explanation.sentence.contains("has the message, or was notified"), "{explanation:?}");
+}
+
 #[test]
 fn a_closed_session_did_not_get_what_it_still_lacked() {
     let (mut nodes, key) = begin();
