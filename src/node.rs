@@ -364,6 +364,10 @@ impl Node {
             () = logging::guard(steps) => {}
         }
     }
+
+    pub(crate) fn watched_files(&self) -> &crate::hub::WatchedFiles {
+        self.inner.hub.watched_files()
+    }
 }
 
 /// The parts of a node that Tower Control needs and applications do not.
@@ -400,10 +404,6 @@ impl Node {
 
     pub(crate) fn warnings(&self) -> &crate::hub::Warnings {
         self.inner.hub.warnings()
-    }
-
-    pub(crate) fn watched_files(&self) -> &crate::hub::WatchedFiles {
-        self.inner.hub.watched_files()
     }
 
     /// Returns the log of what operators did on this node.
