@@ -259,7 +259,7 @@ fn a_dead_node_whose_claim_came_late_may_have_sent_a_gap() {
     let mut after_gap = Position::new();
     after_gap.pass(dropped);
     nodes.get(1).recover(key, Some(&after_gap));
-    nodes.settle();
+    nodes.settle_where(|_, to, _| to != 2); // Otherwise node 2 would claim the session back.
     nodes.kill(2);
     let explanation = nodes.explain(dropped);
     assert_eq!(explanation.outcome, Outcome::Unknown, "{explanation:?}");
