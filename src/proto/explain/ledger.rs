@@ -191,7 +191,7 @@ impl Ledger {
 
     /// Returns the counts of all stored messages, without what was evicted while the node caught up. Its peers know
     /// better whether those are lost.
-    #[cfg(any(test, feature = "node"))]
+    #[cfg(any(test, feature = "control"))]
     pub(crate) fn sure_counts(&self) -> Tally {
         let (mut stored, ended_while_behind) = (self.total.stored, self.ended_while_behind.dropped);
         stored.dropped.topic_messages -= ended_while_behind.topic_messages;

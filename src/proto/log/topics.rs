@@ -366,7 +366,7 @@ impl Topics {
     }
 
     /// See [`Ledger::sure_counts`].
-    #[cfg(feature = "node")]
+    #[cfg(feature = "control")]
     pub(crate) fn sure_counts(&self) -> crate::proto::Tally {
         self.ledger.sure_counts()
     }
