@@ -305,6 +305,9 @@ mutate 'the last messages of a session wait for its last owner' core/reading/fin
 mutate 'a node whose claim came late was no owner' core/disk/recording.rs \
   's/known > claim && known\.node != node/$& \&\& false/' \
   a_dead_node_whose_claim_came_late_may_have_sent_a_gap
+mutate 'an answer counts only while its push is open' core.rs \
+  's/self\.pushes\.note_answer\(session, key, message\);/if self.replica.open_push(session, \&key).is_some() { $& }/' \
+  a_clients_answer_is_reported_although_its_operations_had_to_wait
 mutate 'the index of a large topic misses a session that moves' core.rs \
   's/self\.update_position_index\(session, topic\);/let _ = topic;/' \
   a_session_that_moves_leaves_the_index_of_a_large_topic

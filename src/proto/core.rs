@@ -439,8 +439,8 @@ impl Core {
 
     /// Handles the replica's queued changes in order, including those that the handling itself causes.
     ///
-    /// Applying an operation to the replica queues a `Change` for each of its effects. This passes each change to
-    /// presence, and then to the parts of the core that it concerns.
+    /// Applying an operation to the replica queues a `Change` for each of its effects. Several operations may have been
+    /// applied since, so the replica can be ahead of a change.
     fn handle_changes(&mut self, now: Instant) {
         if self.replica.is_handling_changes() {
             return; // Nested handling of thousands of changes would overflow the stack.
@@ -448,66 +448,73 @@ impl Core {
         self.replica.set_handling_changes(true);
         while let Some(change) = self.replica.poll_change() {
             self.audiences.handle_change(&change, &self.replica, self.limits.presence_grace, now);
-            match change {
-                Change::ChannelChanged { session, topic, is_open, by } => {
-                    Memberships::of(self, session).handle_channel(topic, is_open, by);
-                }
-                Change::Claimed { session, lost } => {
-                    for topic in self.replica.topics_of(session).to_vec() {
-                        self.update_position_index(session, topic);
-                    }
-                    if lost == Some(self.id) {
-                        self.record_claim_lost(session);
-                        Takeover::of(self, session).handle_lost_claim(now);
-                    }
-                }
-                Change::Closed { session, owner, reason, topics } => {
-                    let (id, claim) = (session.id, session.claim);
-                    self.handle_closed(session, owner, reason, topics);
-                    if claim.node == self.id {
-                        SessionEnd::of(self, id).repeat_foreign_close(now);
-                    }
-                }
-                Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
-                Change::CloseDeferred(session) => SessionEnd::of(self, session).finish_pushes(now),
-                Change::DecisionsMissed => management::reconnect_all(self, now),
-                Change::Detached(_) => {}
-                Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
-                Change::Grew(topic) => {
-                    self.wake_readers(topic);
-                    self.make_room_in(topic, now);
-                }
-                Change::Missing { topic, before } => {
-                    self.subscriptions.handle_missing(&topic, &before);
-                }
-                Change::Pushed { session, key } => {
-                    PushScheduler::of(self, session).handle_accepted(&key, now)
-                }
-                Change::RunEnded(session) => PushScheduler::of(self, session).advance(now),
-                Change::RecordSet(name) => self.handle_record(&name, now),
-                Change::Resumed(topic) => self.handle_resumed(&topic, now),
-                Change::RetiredElsewhere => self.retire_dead_nodes(now),
-                Change::TopicClosed => self.leave_closed_topics(now),
-                Change::Withdrawn { topic, id } => {
-                    self.watches.handle_withdrawn(id, &mut self.replica);
-                    self.attachments.recall_all(topic); // A live topic still has the old recipients.
-                    self.wake_readers(topic);
-                }
-                Change::MembershipChanged { session, topic } => {
-                    let awaits_gate =
-                        self.attachments.follow(session, topic, self.replica.topics());
-                    if awaits_gate {
-                        let topic = self.replica.topics().get(topic).name.clone();
-                        self.queues.push(CoreEvent::Held { session, topic });
-                    }
-                    self.watches.handle_session(session, &mut self.replica);
-                    self.schedule_session_report(session, topic);
-                }
-            }
+            self.handle_change(change, now);
         }
         self.replica.set_handling_changes(false);
         self.watches.handle_ended(&mut self.replica);
         self.schedule_trim(now);
+    }
+
+    /// Passes one change of the replica to the parts of the core that it concerns.
+    fn handle_change(&mut self, change: Change, now: Instant) {
+        match change {
+            Change::Answered { session, key, message } => {
+                self.pushes.note_answer(session, key, message);
+            }
+            Change::ChannelChanged { session, topic, is_open, by } => {
+                Memberships::of(self, session).handle_channel(topic, is_open, by);
+            }
+            Change::Claimed { session, lost } => {
+                for topic in self.replica.topics_of(session).to_vec() {
+                    self.update_position_index(session, topic);
+                }
+                if lost == Some(self.id) {
+                    self.record_claim_lost(session);
+                    Takeover::of(self, session).handle_lost_claim(now);
+                }
+            }
+            Change::Closed { session, owner, reason, topics } => {
+                let (id, claim) = (session.id, session.claim);
+                self.handle_closed(session, owner, reason, topics);
+                if claim.node == self.id {
+                    SessionEnd::of(self, id).repeat_foreign_close(now);
+                }
+            }
+            Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
+            Change::CloseDeferred(session) => SessionEnd::of(self, session).finish_pushes(now),
+            Change::DecisionsMissed => management::reconnect_all(self, now),
+            Change::Detached(_) => {}
+            Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
+            Change::Grew(topic) => {
+                self.wake_readers(topic);
+                self.make_room_in(topic, now);
+            }
+            Change::Missing { topic, before } => {
+                self.subscriptions.handle_missing(&topic, &before);
+            }
+            Change::Pushed { session, key } => {
+                PushScheduler::of(self, session).handle_accepted(&key, now)
+            }
+            Change::RunEnded(session) => PushScheduler::of(self, session).advance(now),
+            Change::RecordSet(name) => self.handle_record(&name, now),
+            Change::Resumed(topic) => self.handle_resumed(&topic, now),
+            Change::RetiredElsewhere => self.retire_dead_nodes(now),
+            Change::TopicClosed => self.leave_closed_topics(now),
+            Change::Withdrawn { topic, id } => {
+                self.watches.handle_withdrawn(id, &mut self.replica);
+                self.attachments.recall_all(topic); // A live topic still has the old recipients.
+                self.wake_readers(topic);
+            }
+            Change::MembershipChanged { session, topic } => {
+                let awaits_gate = self.attachments.follow(session, topic, self.replica.topics());
+                if awaits_gate {
+                    let topic = self.replica.topics().get(topic).name.clone();
+                    self.queues.push(CoreEvent::Held { session, topic });
+                }
+                self.watches.handle_session(session, &mut self.replica);
+                self.schedule_session_report(session, topic);
+            }
+        }
     }
 
     /// Drops what this node keeps for a session that has ended, and ends its connection. `topics` are the topics that

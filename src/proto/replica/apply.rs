@@ -96,6 +96,7 @@ impl Replica {
 
     /// Opens an accepted push in its session's inbox, unless it is a duplicate.
     fn apply_push(&mut self, session: SessionId, push: OpenPush, now: Instant) {
+        self.changes.extend(Change::answer_in(session, &push));
         let key = push.key.clone();
         if let Some(known) = self.known_mut(session)
             && known.inbox.accept(push, now)

@@ -4,13 +4,23 @@ use std::sync::Arc;
 
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId, TopicName},
-    proto::{CloseReason, Dismissal, Position, SessionRecord, TopicKey},
+    message::Message,
+    proto::{CloseReason, Dismissal, OpenPush, Position, SessionRecord, TopicKey},
 };
 
 /// A change of the replica, for the core to act on.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Change {
+    /// A client has answered a question of the application.
+    Answered {
+        /// The client's session.
+        session: SessionId,
+        /// The key of the client's push, which names the question.
+        key: PushKey,
+        /// The answer. Its push may be handled and gone by the time that the core acts on this change.
+        message: Message,
+    },
     /// The application has changed attributes of a session.
     AttributesChanged(SessionId),
     /// A session's channel has begun or ended.
@@ -95,4 +105,12 @@ pub enum Change {
         /// The message.
         id: MessageId,
     },
+}
+
+impl Change {
+    /// Returns [`Answered`](Self::Answered), if the push is an answer to a question of the application.
+    pub(super) fn answer_in(session: SessionId, push: &OpenPush) -> Option<Self> {
+        push.key.answered()?;
+        Some(Self::Answered { session, key: push.key.clone(), message: push.message.clone() })
+    }
 }

@@ -350,8 +350,10 @@ impl Replica {
         // that it has never had, so only the inbox's own memory shows that one is handled.
         let was_here = |id| here.covers(id) && !is_closing;
         inbox.merge(memory, open, is_forgotten, was_here, now);
-        let news = inbox.open().filter(|push| !before.contains(&push.key));
-        changes.extend(news.map(|push| Change::Pushed { session, key: push.key.clone() }));
+        for push in inbox.open().filter(|push| !before.contains(&push.key)) {
+            changes.extend(Change::answer_in(session, push));
+            changes.push_back(Change::Pushed { session, key: push.key.clone() });
+        }
     }
 
     /// Removes the sessions that the snapshot lacks although its sender knew their claims. Other sessions that it lacks

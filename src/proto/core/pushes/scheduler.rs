@@ -119,15 +119,11 @@ impl<'a> PushScheduler<'a> {
         self.report_push(key);
     }
 
-    /// Notifies the hub of a push that is not handled yet. If the push is the client's reply to a request of the
-    /// server, it is passed on for the code that waits for it. If this node owns the session and is not still taking it
-    /// over, it also queues an event, so that the push is run.
+    /// Queues an event, so that the hub runs a push that is not handled yet. Does nothing unless this node owns the
+    /// session and has finished taking it over.
     fn report_push(&mut self, key: &PushKey) {
         let Self { core, session } = self;
         let Some(push) = core.replica.open_push(*session, key) else { return };
-        if key.answered().is_some() {
-            core.pushes.note_answer(*session, key.clone(), push.message.clone());
-        }
         if let Some(known) = core.replica.session(*session)
             && known.claim.node == core.id
             && !core.is_taking_over(*session)

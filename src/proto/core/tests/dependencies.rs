@@ -1,10 +1,13 @@
 //! Operations that wait for an operation of another journal.
 
 use super::*;
-use crate::proto::{
-    TailLimits,
-    replication::{dependencies::Dependencies, peers::Peers},
-    testing::{id, node, start},
+use crate::{
+    id::PushKey,
+    proto::{
+        TailLimits,
+        replication::{dependencies::Dependencies, peers::Peers},
+        testing::{id, node, start},
+    },
 };
 
 #[test]
@@ -44,4 +47,30 @@ fn a_leave_does_not_overtake_its_join() {
     let member = nodes.get(3).replica().membership(session(), &room).unwrap();
     assert!(member.until.is_some());
     assert!(member.lacks(id(2, 0)), "the client has not read what came before the leave");
+}
+
+/// Goal: a node that has asked a client gets the answer, although it learns at once that the answer is handled too.
+///
+/// Method: the session moves from node 1 to node 2, whose operations then wait on node 3 for those of node 1.
+#[test]
+fn a_clients_answer_is_reported_although_its_operations_had_to_wait() {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    nodes.attach(1);
+    let now = nodes.now;
+    let except_from_one_to_three = |from, to, _| (from, to) != (1, 3);
+    nodes.get(1).join(session(), &topic(), now).unwrap();
+    let attached = nodes.get(2).attach(Some(session()), session(), "/a", &Holder::default(), now);
+    nodes.settle_where(except_from_one_to_three);
+
+    let key = PushKey::answer("0000000000000003.1", false);
+    nodes.get(2).push(attached.key, &key, &Message::from("yes"), now);
+    nodes.get(2).finish_push(session(), &key, now);
+    nodes.settle_where(except_from_one_to_three);
+    assert_eq!(*nodes.get(3).outputs().answers, [], "the operations wait");
+    nodes.settle();
+
+    for id in [1, 2, 3] {
+        let expected = [(session(), key.clone(), Message::from("yes"))];
+        assert_eq!(*nodes.get(id).outputs().answers, expected, "on node {id}");
+    }
 }
