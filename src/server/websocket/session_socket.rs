@@ -17,6 +17,8 @@
 //! asked by a frame to confirm. One mark at a time is open, and [`MarkTimer`] decides when the next one
 //! is due.
 
+mod heartbeat;
+
 use std::{
     future::pending,
     sync::Arc,
@@ -24,10 +26,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use self::heartbeat::Heartbeat;
 use super::{
     fleeting_window::FleetingWindow,
     frame,
-    socket_task::{MAX_MISSED, SocketProtocol, SocketTask},
+    socket_task::{SocketProtocol, SocketTask},
 };
 use crate::{
     base::{
@@ -44,7 +47,6 @@ use crate::{
         feed::BUDGET,
         http::Io,
         mark_timer::MarkTimer,
-        request::negotiation::AskedHeartbeat,
         stock::{RETURN_WITHIN, is_graceful_disconnect, is_leaving_code},
         write_queue::Backlog,
     },
@@ -116,20 +118,6 @@ enum Blocked {
     Takeover,
 }
 
-struct Heartbeat {
-    every: Duration,
-    due: Instant,
-    missed: u32,
-    /// How many may be missed. A client that gets them more often has no less time to answer.
-    max_missed: u32,
-    /// When the client last got a keepalive in place of an answer to its pings.
-    keepalive_at: Instant,
-    /// True if anything was written since the last heartbeat.
-    wrote_messages: bool,
-    /// True if the client wants no heartbeat messages.
-    is_disabled: bool,
-}
-
 /// Serves the client of a session until it is gone.
 ///
 /// This is not an `async fn`, because its future would reserve space for its arguments.
@@ -150,18 +138,7 @@ pub(in crate::server) fn serve<IO: Io>(
     for frame in greeting.into_iter().chain(hello) {
         socket.push(frame);
     }
-    let configured = feed.hub().heartbeat();
-    let every = negotiation.heartbeat.interval(configured, negotiation.postman);
-    let beats = configured.as_millis().div_ceil(every.as_millis()) as u32;
-    let heartbeat = Heartbeat {
-        every,
-        due: now + every,
-        missed: 0,
-        max_missed: MAX_MISSED * beats,
-        keepalive_at: now,
-        wrote_messages: false,
-        is_disabled: negotiation.heartbeat == AskedHeartbeat::Off,
-    };
+    let heartbeat = Heartbeat::new(negotiation, feed.hub().heartbeat(), now);
     debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
     let (hub, key) = (Arc::clone(feed.hub()), feed.key());
     if dialect.allows_delayed_marks {
@@ -306,7 +283,7 @@ impl SocketProtocol for SessionProtocol {
         }
         let beat = self
             .keepalive_due()
-            .map_or(self.heartbeat.due, |keepalive| keepalive.min(self.heartbeat.due));
+            .map_or(self.heartbeat.due(), |keepalive| keepalive.min(self.heartbeat.due()));
         self.mark_due().map_or(beat, |mark| mark.min(beat))
     }
 
@@ -318,7 +295,7 @@ impl SocketProtocol for SessionProtocol {
         {
             return Err(End::Closed(graceful_close.close, Detachment::Other));
         }
-        if self.heartbeat.due <= now
+        if self.heartbeat.due() <= now
             && let Some(close) = self.beat(socket, now)
         {
             return Err(End::Closed(close, Detachment::Lost));
@@ -368,6 +345,10 @@ impl SessionProtocol {
         }
         if self.graceful_close.is_none() {
             let ping = self.ping(socket);
+            // No pong counts once the core has ended the attachment, as when another node has won the session.
+            if self.feed.hub().read(|core| core.session_of(self.feed.key())).is_none() {
+                self.send_close(socket, &close);
+            }
             let closes_at = clock::now() + GRACEFUL_CLOSE_TIMEOUT;
             self.graceful_close = Some(Box::new(GracefulClose { close, ping, closes_at }));
         }
@@ -574,13 +555,12 @@ impl SessionProtocol {
     /// Sends a heartbeat, or returns the close reason if the client has missed too many.
     fn beat(&mut self, socket: &mut Socket<impl Io>, now: Instant) -> Option<Close> {
         let heartbeat = &mut self.heartbeat;
-        heartbeat.due = now + heartbeat.every;
         if socket.take_progress() {
-            heartbeat.missed = 0;
+            heartbeat.handle_progress();
         }
-        // Reading pauses while the handler does not keep up, so missing pongs do not count then.
-        heartbeat.missed += u32::from(self.blocked.is_none());
-        if heartbeat.missed > heartbeat.max_missed {
+        let is_reading = self.blocked.is_none();
+        heartbeat.beat(is_reading, now);
+        if heartbeat.has_missed_too_many() {
             return Some(Close::new(CloseCode::GoingAway, "the client sent nothing for too long"));
         }
         // A page sees no pings. Its silence must not last longer than one interval, also after a message.

@@ -136,6 +136,28 @@ async fn a_pong_to_a_later_ping_also_confirms_the_earlier_one() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stock_clients_close_waits_for_a_pong_only_while_its_session_is_attached() {
+    for (is_attached, wait) in [(true, GRACEFUL_CLOSE_TIMEOUT), (false, Duration::ZERO)] {
+        let (mut feed, negotiation) = connect("X-Atmosphere-Transport=websocket");
+        feed.is_stock = true;
+        feed.hub().send_away(feed.key(), Close::connect_again());
+        if !is_attached {
+            feed.hub().with(|core, now| core.detach(feed.key(), Detachment::Lost, HEARTBEAT, now));
+        }
+        let (mut client, server) = tokio::io::duplex(4096);
+        let socket = Socket::new(server, Bytes::new(), crate::server::FrameReader::new(1024));
+        let begin = clock::now();
+        let until_close_frame = async {
+            while client.read_u8().await.unwrap() != 0x88 {}
+            clock::now() - begin
+        };
+        let attachment = serve(socket, feed, &negotiation, &path());
+        let ((), waited) = tokio::join!(attachment, until_close_frame);
+        assert_eq!(waited, wait, "attached: {is_attached}");
+    }
+}
+
 /// Goal: the fan-out loop writes to many sockets. Their tasks run only for a full socket or a lone mark.
 #[tokio::test(start_paused = true)]
 async fn the_fan_out_loop_writes_without_waking_socket_tasks() {
