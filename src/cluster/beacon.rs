@@ -280,7 +280,8 @@ mod tests {
         assert_eq!(with(4, 9), Err(BeaconError::UnknownVersion(9)));
         assert_eq!(with(5, 9), Err(BeaconError::UnknownKind(9)));
         assert_eq!(with(5, 2), Err(BeaconError::Forged), "the seal covers the kind");
-        assert_eq!(with(datagram.len() - 1, 0x55), Err(BeaconError::Forged));
+        let last = datagram.len() - 1;
+        assert_eq!(with(last, !datagram[last]), Err(BeaconError::Forged));
     }
 
     #[test]
