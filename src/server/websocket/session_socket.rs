@@ -281,9 +281,8 @@ impl SocketProtocol for SessionProtocol {
         if let Some(graceful_close) = &self.graceful_close {
             return graceful_close.closes_at;
         }
-        let beat = self
-            .keepalive_due()
-            .map_or(self.heartbeat.due(), |keepalive| keepalive.min(self.heartbeat.due()));
+        let heartbeat = self.heartbeat.due();
+        let beat = self.keepalive_due().map_or(heartbeat, |keepalive| keepalive.min(heartbeat));
         self.mark_due().map_or(beat, |mark| mark.min(beat))
     }
 
