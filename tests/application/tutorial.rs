@@ -103,12 +103,10 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
 /// The last step: a node that is stopped sends its page to another one, which lets the page in.
 #[cfg(unix)]
 async fn stop(node: &Child, addr: SocketAddr, other: SocketAddr, room: &str) {
-    let mut client = support::Client::new(addr, room).await;
+    let client = support::Client::new(addr, room).await;
     let pid = Pid::from_raw(node.id().unwrap().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
-    let support::Received::Closed(1001, _) = client.next().await else {
-        panic!("the client is not sent away")
-    };
+    assert_eq!(client.closed().await, 1001, "the client is sent away");
     let origin = format!("Origin: http://{}", addr);
     within(TIMEOUT, "another node lets the page in", async {
         while request(other, "OPTIONS", room, &[&origin], b"").await.status != 200 {
