@@ -63,7 +63,7 @@ async fn start(place: &Place, worker: &Worker) -> Node {
     let second = Duration::from_secs(1);
     let mut builder = place
         .node()
-        .socket_io(SocketIo::new().ping_interval(2 * second).ping_timeout(2 * second))
+        .socket_io(SocketIo::new().ping_interval(second).ping_timeout(3 * second))
         .remember_access(3_600 * second)
         .authenticate(move |request| {
             let mut parameters = request.uri.query().unwrap_or_default().split('&');
