@@ -25,7 +25,7 @@ use super::{
     polling::{PollId, PostError, Refused},
 };
 use crate::{
-    base::{OnDrop, clock},
+    base::{OnDrop, Tasks, clock},
     hub::{Payload, connection::Transport},
     id::{NodeId, Principal, PushKey, Seq, SessionId},
     proto::Position,
@@ -207,6 +207,24 @@ const BUSY_PAUSE: Duration = Duration::from_millis(50);
 /// How long the reply to a forwarded POST waits for its handling. The handling continues after this timeout.
 const POST_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The pause before a deferred result is sent again.
+const RESULT_PAUSE: Duration = Duration::from_millis(500);
+
+/// For how long a deferred result is sent again. With the default heartbeat, a client has given its poll up by then.
+const RESULT_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Sends a deferred result until `node` responds, `RESULT_TIMEOUT` has passed, or `tasks` are cancelled.
+///
+/// That node may not notice that its link was down: after a pause, it gets a new link within milliseconds.
+async fn deliver_result(peers: &dyn Peers, node: NodeId, result: &PeerRequest, tasks: &Tasks) {
+    let until = clock::now() + RESULT_TIMEOUT;
+    while ask_in_parts(peers, node, result).await.is_none() && clock::now() < until {
+        if tasks.until_cancelled(tokio::time::sleep(RESULT_PAUSE)).await.is_none() {
+            return;
+        }
+    }
+}
+
 /// Sends a request to a node, in parts if it is long, and returns the response, or `None` if the node gave none. If the
 /// first part gets no response, sends the request whole instead.
 async fn ask_in_parts(
@@ -298,6 +316,15 @@ impl Endpoint {
         });
     }
 
+    /// Ends the wait of `node` for the result with this `ticket`, in the background.
+    fn send_result(&self, node: NodeId, ticket: u64, answer: Option<PeerPacket>) {
+        let Some(peers) = self.peers.get().cloned() else { return };
+        let tasks = self.tasks.clone();
+        self.tasks.spawn(Span::current(), async move {
+            deliver_result(&*peers, node, &PeerRequest::Answered { ticket, answer }, &tasks).await;
+        });
+    }
+
     /// Answers a request of another node. A request in parts is executed when its last part arrives.
     pub(crate) async fn answer_peer(self: &Arc<Self>, peer_request: PeerRequest) -> PeerResponse {
         let PeerRequest::Part(part) = peer_request else {
@@ -364,7 +391,7 @@ impl Endpoint {
                             tokio::time::timeout(patience.unwrap_or(Duration::MAX), answer);
                         let Ok(answer) = answer.await else { return }; // The caller has timed out.
                         let answer = answer.ok().map(PeerPacket::from);
-                        endpoint.notify_peer(from, PeerRequest::Answered { ticket, answer });
+                        endpoint.send_result(from, ticket, answer);
                     });
                 })
             }
@@ -437,7 +464,7 @@ impl EngineConnection {
                 self.handle_lost_poll()
             }
             // If that node is still there, its poll must not wait for ever.
-            self.endpoint.notify_peer(from, PeerRequest::Answered { ticket, answer: None });
+            self.endpoint.send_result(from, ticket, None);
         }
     }
 
@@ -491,5 +518,44 @@ impl EngineConnection {
         }
         let unfinished = parser.into_unfinished();
         Handover { next: self.endpoint.next_operation(), out, channels, unfinished }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::ready, time::Instant};
+
+    use super::*;
+
+    /// A peer without a link until this time. After that, it responds that it no longer waits.
+    struct AwayUntil(Instant);
+
+    impl Peers for AwayUntil {
+        fn ask(&self, _: NodeId, _: PeerRequest) -> ResponseFuture<'_> {
+            Box::pin(ready((clock::now() >= self.0).then_some(PeerResponse::Refused)))
+        }
+    }
+
+    /// Returns for how long a result is sent to a peer that is away for this long.
+    async fn time_of_delivery(away: Duration, tasks: &Tasks) -> Duration {
+        let began = clock::now();
+        let result = PeerRequest::Answered { ticket: 1, answer: None };
+        deliver_result(&AwayUntil(began + away), NodeId::from_bits(2), &result, tasks).await;
+        clock::now() - began
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_result_is_repeated_until_its_node_responds() {
+        for away in [Duration::ZERO, Duration::from_secs(3)] {
+            assert_eq!(time_of_delivery(away, &Tasks::default()).await, away);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_result_for_a_dead_node_is_given_up_and_delays_no_shutdown() {
+        let tasks = Tasks::default();
+        assert_eq!(time_of_delivery(10 * RESULT_TIMEOUT, &tasks).await, RESULT_TIMEOUT);
+        tasks.cancel();
+        assert_eq!(time_of_delivery(10 * RESULT_TIMEOUT, &tasks).await, Duration::ZERO);
     }
 }
