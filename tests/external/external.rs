@@ -29,5 +29,7 @@ mod released_interface_3fd43d68;
 mod released_interface_784da0be;
 #[path = "../released/c314758e.rs"]
 mod released_interface_c314758e;
+#[path = "../released/f73b5736.rs"]
+mod released_interface_f73b5736;
 #[path = "../released/f88091c8.rs"]
 mod released_interface_f88091c8;
