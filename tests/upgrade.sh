@@ -6,19 +6,35 @@
 # Three nodes of the commit's example `chat` run with stores on the loopback interface. The example `torture` drains
 # one after the other, and starts the current `chat` on its store. It fails if a message is lost or comes twice, or if
 # the nodes do not form one cluster after each step. Then `upgrade-licensed.sh` runs both versions under a licence.
-# `bash .ci/long upgrade` runs it for each released commit.
+# If the commit has `App`, `upgrade.mjs` also upgrades one while clients make calls. That needs Node, and
+# `npm ci --prefix tests/clients`.
+#
+# `bash .ci/release upgrade` runs this for the oldest and the newest release. The commit's programs stay in
+# `target/released`. Two variables concern the current programs:
+#
+#     PROFILE             their cargo profile, by default `test`
+#     EXAMPLES_ARE_BUILT  if set, the workspace's examples and binaries are built already
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 root=$PWD
-commit=$(git rev-parse --short=12 --verify "${1:-c314758e}^{commit}")
+commit=$(git rev-parse --short=12 --verify "${1:-f73b5736}^{commit}")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 released=$target/released
 old_chat=$released/chat-$commit
+old_app=$released/app-$commit
+profile=${PROFILE:-test}
+case $profile in
+    dev | test) current=$target/debug ;;
+    *) current=$target/$profile ;;
+esac
+
+has_app=0
+if git merge-base --is-ancestor f73b5736 "$commit"; then has_app=1; fi
 
 # All commits share one target folder, so their dependencies are built once. Cargo detects changes by the times of
 # files: without `--touch`, it would take the build of another commit for fresh.
-if [[ ! -x $old_chat ]]; then
+if [[ ! -x $old_chat || ($has_app == 1 && ! -x $old_app) ]]; then
     rm -rf "$released/source"
     mkdir -p "$released/source"
     git archive "$commit" | tar -x --touch -C "$released/source"
@@ -29,17 +45,33 @@ if [[ ! -x $old_chat ]]; then
         # Dependencies are shared only if their profiles are the same, so each commit gets ours.
         sed -i '/^\[profile\./,/^$/d' Cargo.toml
         sed -n '/^\[profile\.dev/,/^$/p' "$root/Cargo.toml" >> Cargo.toml
-        CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked --example chat --target-dir "$released/target"
+        examples=(--example chat)
+        if ((has_app)); then
+            cp "$root/tests/released/f73b5736/app.rs" examples/released-app.rs
+            examples+=(--example released-app)
+        fi
+        CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked "${examples[@]}" --target-dir "$released/target"
     )
     mv "$released/target/debug/examples/chat" "$old_chat"
+    if ((has_app)); then mv "$released/target/debug/examples/released-app" "$old_app"; fi
 fi
 
 # These options are those of `tests/all.sh --build`, whose build is used again.
-cargo build --workspace --all-features --profile test --example chat --example license --example torture
+if [[ -z ${EXAMPLES_ARE_BUILT:-} ]]; then
+    cargo build --workspace --all-features --profile "$profile" \
+        --example chat --example license --example torture --bin released-app
+fi
 
-"$target/debug/examples/torture" --upgrade-from "$old_chat" \
+"$current/examples/torture" --upgrade-from "$old_chat" \
     --nodes 3 --rounds 3 --fault drain --store --rate 200
+
+if ((has_app)); then
+    # A commit between releases has no script in `tests/released`.
+    script=${commit:0:8}
+    [[ -d tests/released/script/$script ]] || script=f73b5736
+    node tests/clients/drivers/script/upgrade.mjs "$old_app" "$current/released-app" "$script"
+fi
 
 is_recent=0
 if git merge-base --is-ancestor c314758e "$commit"; then is_recent=1; fi
-IS_RECENT=$is_recent bash tests/upgrade-licensed.sh "$old_chat" "$target/debug/examples/chat" "$target/debug/examples/license"
+IS_RECENT=$is_recent bash tests/upgrade-licensed.sh "$old_chat" "$current/examples/chat" "$current/examples/license"
