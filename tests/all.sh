@@ -11,8 +11,8 @@
 # With SKIP_EVERYDAY set, it leaves out the tests that `cargo test --workspace --all-features` runs, and the further
 # seeds of their simulation.
 #
-# The stock clients need Node and npm, the pages need Chromium and Firefox, the cases of Autobahn need Python. On a
-# machine without them their tests are skipped, loudly; with CI set, that is a failure.
+# The stock clients need Node and npm, the pages need Chromium and Firefox, the cases of Autobahn need Python. A test fails if
+# its software is missing. Two kinds of tests are skipped instead: see `choose_skipped`.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -22,7 +22,7 @@ target=${CARGO_TARGET_DIR:-target}
 
 lack() {
     missing+=("$1")
-    printf '\n*** SKIPPED: %s\n*** %s\n\n' "$1" "$2" >&2
+    printf '\n*** MISSING, for %s\n*** %s\n\n' "$1" "$2" >&2
 }
 
 clients() {
@@ -216,7 +216,7 @@ install() {
     postgresql
     pgbouncer
     if ((${#missing[@]} > 0)) && [[ -n ${CI:-} ]]; then
-        echo "*** CI is set, so that nothing may be skipped." >&2
+        echo "*** CI is set, so nothing may be missing." >&2
         exit 1
     fi
 }
@@ -227,8 +227,22 @@ build() {
     export EXAMPLES_ARE_BUILT=1
 }
 
+# Leaves out the tests that need what cannot be installed. The runner counts them as skipped.
+choose_skipped() {
+    skipped=()
+    if [[ -z ${SOCKET_IO_SOURCE:-} ]]; then
+        echo "*** SKIPPED: the official suites of Socket.IO. SOCKET_IO_SOURCE may name a checkout that has them." >&2
+        skipped+=(--skip the_official_test_suite)
+    fi
+    if [[ $(id -u) != 0 && -z ${CI:-} ]]; then
+        echo "*** SKIPPED: the tests with hosts or mounts of their own, which need root." >&2
+        skipped+=(--skip networks:: --skip kubernetes_secret --skip repeated_when_nodes_are_partitioned)
+    fi
+}
+
 run() {
-    "${around[@]}" cargo nextest run "${everything[@]}" --cargo-profile "$profile" --run-ignored "$ignored" "$@"
+    choose_skipped
+    "${around[@]}" cargo nextest run "${everything[@]}" --cargo-profile "$profile" --run-ignored "$ignored" "$@" -- "${skipped[@]}"
 }
 
 # An interrupted incremental build can make the next one fail to link, and the build of these may be interrupted.
@@ -265,7 +279,6 @@ run_everything() {
     trap 'rm -f "$log"' EXIT
     cat "$log"
     slowest
-    [[ -n ${SOCKET_IO_SOURCE:-} ]] || missing+=("the official suites of Socket.IO, which need SOCKET_IO_SOURCE")
     return "$status"
 }
 
@@ -306,6 +319,6 @@ case ${1:-} in
 esac
 
 for what in "${missing[@]}"; do
-    printf '*** NOT RUN: %s\n' "$what" >&2
+    printf '*** software is missing for %s\n' "$what" >&2
 done
 exit "$status"

@@ -4,8 +4,7 @@
 
 use crate::support;
 
-async fn drive(browser: &str, program: Option<String>, scenarios: &[&str]) {
-    let Some(program) = program.filter(|_| support::has_stock_clients()) else { return };
+async fn drive(browser: &str, program: String, scenarios: &[&str]) {
     let mut command = support::node_js(&["pages/script/every-browser.mjs"]);
     command.arg(support::example("notifications")).args([browser, &program]).args(scenarios);
     assert!(command.status().await.unwrap().success());

@@ -5,8 +5,8 @@ use std::{ffi::OsStr, fs, path::PathBuf, process::Command};
 use crate::support;
 
 async fn drive(driver: &str, example: &str) {
-    let has_all = support::has_stock_clients() && support::has_program("nginx");
-    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    support::require_program("nginx");
+    let chromium = support::chromium();
     let (driver, program) = (format!("pages/examples/{driver}.mjs"), support::example(example));
     let mut command =
         support::node_js(&[&driver, program.to_str().unwrap(), "--chromium", &chromium]);
@@ -48,21 +48,20 @@ async fn the_page_of_the_readme_outlives_its_node_and_misses_nothing() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_python_job_notifies_a_user_once_through_the_systems_nginx_and_a_kill() {
-    if support::has_program("nginx") {
-        notify_through("nginx".as_ref(), "plain").await;
-    }
+    support::require_program("nginx");
+    notify_through("nginx".as_ref(), "plain").await;
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_python_job_notifies_a_user_once_through_nginx_with_fast_failover_and_a_kill() {
-    let Some(nginx) = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX") else { return };
+    let nginx = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX");
     notify_through(nginx.as_ref(), "fast").await;
 }
 
 async fn notify_through(nginx: &OsStr, failover: &str) {
-    let has_all = support::has_stock_clients() && has_namespaces().await;
-    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    require_namespaces().await;
+    let chromium = support::chromium();
     let mut command = isolated(&["node", "pages/examples/notifications-deployment.mjs"]);
     command.arg(support::example("notifications")).arg(nginx).args(["--chromium", &chromium]);
     command.args(["--failover", failover]);
@@ -72,12 +71,11 @@ async fn notify_through(nginx: &OsStr, failover: &str) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn clients_behind_nginx_with_fast_failover_get_past_a_frozen_node_in_time() {
-    let Some(nginx) = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX") else { return };
-    if support::has_stock_clients() && has_namespaces().await {
-        let mut command = isolated(&["node", "drivers/script/past-a-frozen-node.mjs"]);
-        command.arg(support::example("notifications")).arg(nginx);
-        assert!(command.status().await.unwrap().success());
-    }
+    let nginx = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX");
+    require_namespaces().await;
+    let mut command = isolated(&["node", "drivers/script/past-a-frozen-node.mjs"]);
+    command.arg(support::example("notifications")).arg(nginx);
+    assert!(command.status().await.unwrap().success());
 }
 
 /// Returns a command that runs in `tests/clients`, with its own network.
@@ -88,15 +86,10 @@ fn isolated(args: &[&str]) -> tokio::process::Command {
     command
 }
 
-/// Returns whether `isolated` works here. If not, prints the reason, or fails if `CI` is set.
-async fn has_namespaces() -> bool {
+/// Fails unless `isolated` works here.
+async fn require_namespaces() {
     let works = isolated(&["true"]).status().await.is_ok_and(|status| status.success());
-    if !works {
-        let why = "a test network needs Linux with user namespaces, `unshare` and `ip`";
-        assert!(!support::is_ci(), "{why}");
-        eprintln!("*** SKIPPED: {why}");
-    }
-    works
+    assert!(works, "a test network needs Linux with user namespaces, `unshare` and `ip`");
 }
 
 fn deploy_folder() -> PathBuf {
@@ -127,7 +120,7 @@ fn the_deployment_files_pass_their_validators() {
         ("kubernetes-validate", "--strict kubernetes.yml"),
     ] {
         let variable = name.to_uppercase().replace('-', "_");
-        let Some(program) = support::installed(home, name, &variable) else { continue };
+        let program = support::installed(home, name, &variable);
         let mut command = Command::new(program);
         let output = command.args(args.split(' ')).current_dir(deploy_folder()).output().unwrap();
         assert!(output.status.success(), "{name}: {output:?}");
@@ -137,10 +130,9 @@ fn the_deployment_files_pass_their_validators() {
 #[test]
 #[ignore = "full tier: other software"]
 fn haproxy_accepts_its_deployment_file_without_a_warning() {
-    if support::has_program("haproxy") {
-        let mut command = Command::new("haproxy");
-        command.args(["-c", "-dW", "-f", "haproxy.cfg"]).current_dir(deploy_folder());
-        let output = command.output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
+    support::require_program("haproxy");
+    let mut command = Command::new("haproxy");
+    command.args(["-c", "-dW", "-f", "haproxy.cfg"]).current_dir(deploy_folder());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
 }

@@ -347,9 +347,7 @@ async fn no_cookie_is_set_unless_the_application_enables_it() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_browser_sends_its_cookie_over_every_transport() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let two = Two::start("browser", |node| node.browser_cookies(true)).await;
     let [a, b] = two.http.map(|http| format!("http://{http}/"));
     let args = ["pages/script/session-cookie.mjs", &a, &b, "--chromium", &chromium];

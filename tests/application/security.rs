@@ -160,11 +160,7 @@ async fn a_secret_file_is_read_the_same_whatever_editors_and_shells_add() {
 #[ignore = "full tier: other software"]
 async fn a_world_readable_kubernetes_secret_is_used_with_a_warning() {
     let mounts = std::process::Command::new("unshare").args(["--mount", "true"]).output();
-    if !mounts.is_ok_and(|output| output.status.success()) {
-        assert!(!support::is_ci(), "a mount needs root and `unshare`");
-        eprintln!("*** SKIPPED: a mount needs root and `unshare`");
-        return;
-    }
+    assert!(mounts.is_ok_and(|output| output.status.success()), "a mount needs root and `unshare`");
     let place = Place::new("mounted");
     let dir = place.dir().join("mounted");
     std::fs::create_dir(&dir).unwrap();

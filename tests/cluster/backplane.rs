@@ -1,7 +1,6 @@
 //! Nodes without UDP, which reach each other through a broker: a NATS or Redis server on loopback.
 //!
-//! If a server is missing, its test prints that it is skipped, or fails if `CI` is set. `ROUNDS=20` kills the
-//! broker 20 times, for 10 s each.
+//! `ROUNDS=20` kills the broker 20 times, for 10 s each.
 
 use std::{collections::BTreeSet, error::Error, time::Duration};
 
@@ -12,8 +11,8 @@ use tokio::sync::broadcast;
 
 use crate::certificates::certify;
 use crate::support::{
-    Broker, Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, has_program, limit,
-    nats_server, now, publish, rounds, sees, serve,
+    Broker, Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, limit, nats_server,
+    now, publish, require_program, rounds, sees, serve,
 };
 
 /// The time limits for nodes to find each other, and for them to notice that one was killed.
@@ -28,7 +27,7 @@ const PATH: &str = "/chat/room";
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nodes_without_udp_are_one_cluster_through_nats_in_time() {
-    let Some(server) = nats_server() else { return };
+    let server = nats_server();
     let arguments = ["-a", "127.0.0.1", "-p", "PORT", "--user", "me", "--pass", "p4ss/word"];
     let broker = Broker::start(server, &arguments).await;
     let url = format!("nats://me:p4ss%2Fword@127.0.0.1:{}", broker.port);
@@ -38,9 +37,7 @@ async fn nodes_without_udp_are_one_cluster_through_nats_in_time() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nodes_without_udp_are_one_cluster_through_redis_in_time() {
-    if !has_program("redis-server") {
-        return;
-    }
+    require_program("redis-server");
     let arguments =
         ["--port", "PORT", "--bind", "127.0.0.1", "--save", "", "--requirepass", "p4ss/word"];
     let broker = Broker::start("redis-server".into(), &arguments).await;
@@ -52,7 +49,8 @@ async fn nodes_without_udp_are_one_cluster_through_redis_in_time() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn brokers_may_have_certificates_from_a_private_ca() {
-    let (Some(nats), true) = (nats_server(), has_program("redis-server")) else { return };
+    let nats = nats_server();
+    require_program("redis-server");
     let place = Place::new("tls");
     let [ca, cert, key] = &certify(&place);
     let nats_tls = ["-a", "127.0.0.1", "-p", "PORT", "--tls", "--tlscert", cert, "--tlskey", key];
@@ -90,9 +88,7 @@ async fn brokers_may_have_certificates_from_a_private_ca() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_self_signed_authority_as_the_certificate_of_redis_is_explained() {
-    if !has_program("redis-server") {
-        return;
-    }
+    require_program("redis-server");
     let (place, pair) = (Place::new("self-signed"), KeyPair::generate().unwrap());
     let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -264,9 +260,7 @@ async fn an_unusable_backplane_is_reported_without_its_password() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_node_starts_without_its_broker_and_joins_later() {
-    if !has_program("redis-server") {
-        return;
-    }
+    require_program("redis-server");
     let arguments = ["--port", "PORT", "--bind", "127.0.0.1", "--save", ""];
     let mut broker = Broker::start("redis-server".into(), &arguments).await;
     broker.kill().await;

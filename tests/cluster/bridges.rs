@@ -1,7 +1,6 @@
 //! Bridges between topics and streams, with real servers of NATS and Redis on loopback.
 //!
-//! If a server is missing, its test prints that it is skipped, or fails if `CI` is set. `ROUNDS=20` kills 20
-//! nodes, or leaders of JetStream, under load.
+//! `ROUNDS=20` kills 20 nodes, or leaders of JetStream, under load.
 
 mod faults;
 mod restarts;
@@ -19,8 +18,8 @@ use redis::cmd;
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
 use crate::support::{
-    Broker, Place, TIMEOUT, has_program, limit, nats_server, now, request, reserved_addr, rounds,
-    sees, spawn, until, within,
+    Broker, Place, TIMEOUT, limit, nats_server, now, request, require_program, reserved_addr,
+    rounds, sees, spawn, until, within,
 };
 
 /// The time limit for another node to run the bridges of one that has died.
@@ -65,17 +64,15 @@ async fn one_runs(nodes: &[Mortal], bridge: &str) {
     until("one node runs the bridge", || running() == 1).await;
 }
 
-async fn redis_server() -> Option<Broker> {
+async fn redis_server() -> Broker {
     let arguments = ["--port", "PORT", "--bind", "127.0.0.1", "--save", ""];
-    match has_program("redis-server") {
-        true => Some(Broker::start("redis-server".into(), &arguments).await),
-        false => None,
-    }
+    require_program("redis-server");
+    Broker::start("redis-server".into(), &arguments).await
 }
 
-async fn nats() -> Option<Broker> {
+async fn nats() -> Broker {
     let arguments = ["-a", "127.0.0.1", "-p", "PORT", "-js", "-sd", "."];
-    Some(Broker::start(nats_server()?, &arguments).await)
+    Broker::start(nats_server(), &arguments).await
 }
 
 /// A direct client of a broker, which stands in for another application.
@@ -179,7 +176,7 @@ async fn read_chats(context: &jetstream::Context) -> Result<Vec<String>, async_n
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn redis_bridges_deliver_each_message_once_in_both_directions_while_nodes_die_in_time() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let url = format!("redis://127.0.0.1:{}", broker.port);
     let bridge = |stream| Bridge::redis_stream(&url, stream);
     survive_deaths(&bridge, Other::redis(&broker).await).await;
@@ -188,7 +185,7 @@ async fn redis_bridges_deliver_each_message_once_in_both_directions_while_nodes_
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn jetstream_bridges_deliver_each_message_once_in_both_directions_while_nodes_die_in_time() {
-    let Some(broker) = nats().await else { return };
+    let broker = nats().await;
     let url = broker.nats_url();
     let bridge = |stream| Bridge::jetstream(&url, stream).subject(stream);
     let other = Other::jetstream(std::slice::from_ref(&broker)).await;
@@ -307,7 +304,7 @@ impl Load {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn bridges_survive_a_jetstream_leader_election_in_time() {
-    let Some(server) = nats_server() else { return };
+    let server = nats_server();
     let mut brokers = nats_cluster(server).await;
     let other = Other::jetstream(&brokers).await;
     let url = brokers.iter().map(Broker::nats_url).collect::<Vec<_>>().join(",");
@@ -385,7 +382,8 @@ async fn text(messages: &mut Subscription) -> String {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_trimmed_stream_is_reported_as_a_gap() {
-    let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
+    let redis = redis_server().await;
+    let nats = nats().await;
     let place = Place::new("trimmed");
     let urls = [redis.port, nats.port].map(|port| format!("127.0.0.1:{port}"));
     let start = async || {
@@ -443,7 +441,7 @@ async fn a_trimmed_stream_is_reported_as_a_gap() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn two_clusters_share_topics() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let url = format!("redis://127.0.0.1:{}", broker.port);
     let places = [Place::new("east"), Place::new("west")];
     let mut nodes = Vec::new();
@@ -485,7 +483,8 @@ async fn two_clusters_share_topics() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn messages_wait_for_a_broker_that_is_down() {
-    let (Some(mut redis), Some(mut nats)) = (redis_server().await, nats().await) else { return };
+    let mut redis = redis_server().await;
+    let mut nats = nats().await;
     drop(Other::jetstream(std::slice::from_ref(&nats)).await);
     redis.kill().await;
     nats.kill().await;
@@ -516,7 +515,7 @@ async fn messages_wait_for_a_broker_that_is_down() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nats_subjects_are_bridged_to_and_from_topics() {
-    let Some(broker) = nats().await else { return };
+    let broker = nats().await;
     let url = broker.nats_url();
     let place = Place::new("subjects");
     let node = place

@@ -145,9 +145,6 @@ async fn receive(client: &mut Client, sequence: &mut Sequence, count: u64) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn atmosphere_js_loses_nothing_when_its_node_is_killed_repeatedly() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let mut cluster = Cluster::start("failover-js").await;
     let mut stock = Stock::start(&cluster.serving[0].url(PATH)).await;
     let publisher = Publisher::start(cluster.publishing.http(), PATH, EVERY).await;

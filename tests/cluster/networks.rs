@@ -19,9 +19,7 @@ fn on_hosts<F: Future<Output = ()>>(
 ) {
     let thread = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let Some(hosts) = Hosts::enter(hosts) else {
-            return;
-        };
+        let hosts = Hosts::enter(hosts);
         runtime.block_on(test(hosts, Place::new(name)));
     });
     if let Err(panic) = thread.join() {

@@ -10,7 +10,7 @@ use redis::{AsyncConnectionConfig, aio::MultiplexedConnection, cmd};
 use rustix::process::Signal;
 
 use crate::support::{
-    Broker, Place, Relay, TIMEOUT, has_program, limit, nats_server, now, reserved_addr, sees,
+    Broker, Place, Relay, TIMEOUT, limit, nats_server, now, require_program, reserved_addr, sees,
     spawn, until, within,
 };
 
@@ -100,9 +100,7 @@ async fn nodes_follow_a_switchover_of_redis_without_the_right_to_ask_for_its_rol
 }
 
 async fn follow_a_switchover(forbidden: &str) {
-    if !has_program("redis-server") {
-        return;
-    }
+    require_program("redis-server");
     let arguments =
         ["--port", "PORT", "--bind", "127.0.0.1", "--save", "", "--repl-diskless-sync-delay", "0"];
     let user = ["--user", "app", "on", ">p4ss", "~*", "&*", "+@all", forbidden];
@@ -136,7 +134,7 @@ async fn follow_a_switchover(forbidden: &str) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nodes_with_one_url_go_through_a_rolling_restart_of_nats() {
-    let Some(program) = nats_server() else { return };
+    let program = nats_server();
     let routes = [(); 3].map(|()| format!("nats://{}", reserved_addr()));
     let mut servers = Vec::new();
     for own in &routes {
@@ -160,9 +158,7 @@ async fn nodes_with_one_url_go_through_a_rolling_restart_of_nats() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nodes_meet_through_a_primary_and_a_replica_of_redis_in_cluster_mode() {
-    if !has_program("redis-server") {
-        return;
-    }
+    require_program("redis-server");
     let start = async || {
         let bus = reserved_addr().port();
         let arguments =

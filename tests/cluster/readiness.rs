@@ -49,9 +49,7 @@ async fn only_a_node_that_has_met_its_seed_is_ready() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_node_with_a_wrong_password_for_its_backplane_is_not_ready() {
-    if !crate::support::has_program("redis-server") {
-        return;
-    }
+    crate::support::require_program("redis-server");
     let arguments =
         ["--port", "PORT", "--bind", "127.0.0.1", "--save", "", "--requirepass", "right"];
     let broker = crate::support::Broker::start("redis-server".into(), &arguments).await;

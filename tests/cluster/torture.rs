@@ -1,21 +1,15 @@
 //! Short runs of `examples/torture`, which injects faults into real processes.
 
-use std::process::{Command, ExitStatus};
+use std::process::Command;
 
-use crate::support::{example, is_ci};
-
-/// The exit status if this machine does not allow the fault.
-const SKIPPED: i32 = 77;
+use crate::support::example;
 
 /// Runs the example, which fails if a promise was broken.
 fn torture(args: &[&str]) {
-    let status = run(args);
-    assert!(status.success(), "{status}");
-}
-
-fn run(args: &[&str]) -> ExitStatus {
     example("chat"); // The nodes that it starts.
-    Command::new(example("torture")).args(args).args(["--rate", "200"]).status().unwrap()
+    let status =
+        Command::new(example("torture")).args(args).args(["--rate", "200"]).status().unwrap();
+    assert!(status.success(), "{status}");
 }
 
 #[test]
@@ -44,9 +38,5 @@ fn nothing_is_lost_repeated_or_disordered_when_all_nodes_are_killed_at_once() {
 #[test]
 #[ignore = "full tier: slow"]
 fn nothing_is_lost_or_repeated_when_nodes_are_partitioned() {
-    let status = run(&["--rounds", "3", "--fault", "partition", "--seed", "583"]);
-    if status.code() == Some(SKIPPED) && !is_ci() {
-        return; // The example has printed the reason.
-    }
-    assert!(status.success(), "{status}");
+    torture(&["--rounds", "3", "--fault", "partition", "--seed", "583"]);
 }

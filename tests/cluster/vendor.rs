@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use crate::support::{
-    Answer, Chat, Client, Mark, Place, TIMEOUT, example, get, has_program, now, repository,
+    Answer, Chat, Client, Mark, Place, TIMEOUT, example, get, now, repository, require_program,
     reserved_addr, within,
 };
 
@@ -28,9 +28,7 @@ const WAITING: &str = "waiting for a free licensed seat";
 #[tokio::test]
 #[ignore = "full tier: slow, and needs curl"]
 async fn the_steps_of_the_manual_take_a_customer_through_a_year() {
-    if !has_program("curl") {
-        return;
-    }
+    require_program("curl");
     let mut reader = Reader::new();
     reader.follow("Make and embed your keys").await;
     reader.follow("A trial").await;

@@ -20,8 +20,8 @@ use tokio::{
 use tower_service::Service;
 
 use crate::support::{
-    Answer, Chat, Client, Place, TIMEOUT, has_program, publish, repository, request, serve, spawn,
-    until, within,
+    Answer, Chat, Client, Place, TIMEOUT, publish, repository, request, require_program, serve,
+    spawn, until, within,
 };
 
 const PATH: &str = "/api/v1/publish";
@@ -465,10 +465,9 @@ async fn plain_http_on_all_addresses_needs_a_proxy() {
 
 #[cfg(unix)]
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_recipe_for_curl_publishes_once() {
-    if !has_program("curl") {
-        return;
-    }
+    require_program("curl");
     let place = Place::new("curl");
     let (node, addr) = start(place.node(), control()).await;
     let script = recipe("sh").replace("127.0.0.1:7080", &addr.to_string());
@@ -484,10 +483,9 @@ async fn the_recipe_for_curl_publishes_once() {
 /// Method: the test is a proxy in front of that node. It passes the first call on, and withholds the answer.
 #[cfg(unix)]
 #[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_recipe_for_python_notifies_a_user_once_through_a_kill() {
-    if !has_program("python3") {
-        return;
-    }
+    require_program("python3");
     let place = Place::new("python");
     let mut victim = Chat::join_with(&place, &["--control", "127.0.0.1:0"]).await;
     let url = victim.control().await;

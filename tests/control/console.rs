@@ -1,7 +1,6 @@
 //! The console of Tower Control, in Chromium, on a live cluster with many clients.
 //!
-//! The tests need Node, Chromium and npm packages, which `bash tests/all.sh` installs. Without them, the
-//! tests print that they are skipped, or fail if `CI` is set.
+//! The tests need Node, Chromium and npm packages, which `bash tests/all.sh` installs.
 
 use std::{
     path::Path,
@@ -24,9 +23,7 @@ use exosphere::Builder;
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn an_operator_sees_and_steers_a_live_cluster_in_a_browser_in_time() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let place = Place::new("console");
     let (mut chats, mut controls) = (Vec::new(), Vec::new());
     for _ in 0..3 {
@@ -60,9 +57,7 @@ async fn an_operator_sees_and_steers_a_live_cluster_in_a_browser_in_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
 async fn an_operator_changes_nodes_and_messages_in_a_browser() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let place = Place::new("steering");
     let reloads = Arc::new(AtomicUsize::new(0));
     let plan = |builder: Builder| {
@@ -111,9 +106,7 @@ async fn an_operator_changes_nodes_and_messages_in_a_browser() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
 async fn no_view_reads_a_field_that_the_api_does_not_send() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let place = Place::new("fields");
     let [a, b, _standby] = full_cluster(|| users::site(&place)).await;
     a.node.install_license(token(&grant(2, 100, 400))).unwrap();
@@ -135,9 +128,7 @@ async fn no_view_reads_a_field_that_the_api_does_not_send() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
 async fn the_console_shows_the_state_of_a_licence_and_installs_another() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let places = ["licence-full", "licence-grace", "licence-expired"].map(Place::new);
     let ([full, _second, _standby], grace, expired) = tokio::join!(
         full_cluster(|| places[0].node()),

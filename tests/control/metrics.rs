@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::support::{
-    Client, Place, TIMEOUT, has_program, meet, publish, request, serve, spawn, until, within,
+    Client, Place, TIMEOUT, meet, publish, request, require_program, serve, spawn, until, within,
 };
 use exosphere::{
     CloseReason, Control, Detachment, Grant, License, Message, Node, NodeEvent, Refusal, Role,
@@ -192,12 +192,11 @@ fn every_alert_fires_when_it_should() {
         let fires = format!("- alertname: {alert}\n");
         assert!(ALERT_TESTS.contains(&fires), "{alert} fires in no test");
     }
-    if has_program("promtool") {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/control");
-        let mut tests = Command::new("promtool");
-        tests.args(["test", "rules", "alerts_test.yml"]).current_dir(folder);
-        assert!(tests.status().unwrap().success());
-    }
+    require_program("promtool");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/control");
+    let mut tests = Command::new("promtool");
+    tests.args(["test", "rules", "alerts_test.yml"]).current_dir(folder);
+    assert!(tests.status().unwrap().success());
 }
 
 /// Goal: nothing is counted while the statistics are off. Once on again, the counters
@@ -284,11 +283,9 @@ async fn events_report_the_sessions_of_other_nodes() {
     }
 }
 
-/// Checks a text with `promtool`. Without that program, prints that this is skipped, or fails if `CI` is set.
+/// Checks a text with `promtool`.
 fn promtool(arguments: &[&str], text: &str) -> bool {
-    if !has_program("promtool") {
-        return true;
-    }
+    require_program("promtool");
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     let mut command = Command::new("promtool");

@@ -15,7 +15,7 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_openapi_description_is_valid_and_matches_the_api() {
-    let Some(program) = schemathesis() else { return };
+    let program = schemathesis();
     let place = Place::new("openapi");
     let grant = grant(3, 0, 9);
     let plan = |builder| licensed(builder, &grant).route("/chat/{room}", publish);

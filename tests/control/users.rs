@@ -307,9 +307,7 @@ async fn a_message_keeps_its_time_across_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
 async fn the_console_leads_from_a_name_to_the_reason_for_a_missed_notification() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let place = Place::new("console-users");
     let [a, b] = two(&place).await;
     device(&a, "bob", &["@me", "/board/1"]).await;

@@ -5,17 +5,15 @@ use std::{fs::File, process::Command};
 use crate::{postgres::Postgres, support};
 
 async fn drive(scene: &str, program: &str, options: &[&str]) {
-    let has_all = support::has_stock_clients() && support::has_program("nginx");
-    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    support::require_program("nginx");
+    let chromium = support::chromium();
     let mut driver =
         support::node_js(&["pages/examples/board.mjs", scene, program, "--chromium", &chromium]);
     assert!(driver.args(options).env("RUST_LOG", "error").status().await.unwrap().success());
 }
 
 async fn drive_board(scene: &str, options: &[&str]) {
-    if !support::has_board_packages() {
-        return;
-    }
+    support::require_packages("examples/board/page");
     let folder = tempfile::tempdir().unwrap();
     let page = folder.path().to_str().unwrap();
     // Vite refuses two builds of one project at once.
@@ -61,7 +59,7 @@ async fn a_page_outlives_a_hang_and_a_restart_on_the_embedded_database_in_time()
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn four_pages_equal_the_database_after_moving_the_same_cards_through_kills() {
-    let Some(database) = Postgres::start().await else { return };
+    let database = Postgres::start().await;
     let options = ["--database", &database.url(), "--rounds", &support::rounds(2).to_string()];
     drive_board("kills", &options).await;
 }

@@ -18,10 +18,7 @@ use tokio::{
 
 use crate::{
     postgres::Postgres,
-    support::{
-        self, Chat, Place, Relay, chromium, has_stock_clients, node_js, program, rounds, spawn,
-        until,
-    },
+    support::{self, Chat, Place, Relay, chromium, node_js, program, rounds, spawn, until},
 };
 
 /// Timeout for a client's request. It allows for node crashes and database restarts.
@@ -202,8 +199,8 @@ async fn disturb(
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
-    let Some(chromium) = has_stock_clients().then(chromium).flatten() else { return };
-    let Some(mut database) = Postgres::start().await else { return };
+    let chromium = chromium();
+    let mut database = Postgres::start().await;
     let place = Place::new("buddies-windows");
     let mut nodes = three(&place, &database.url(), &[]).await;
     let mut driver = node_js(&["pages/examples/buddies-kills.mjs", "--chromium", &chromium]);
@@ -231,7 +228,7 @@ async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn each_message_is_stored_once_and_reaches_all_windows() {
-    let Some(mut database) = Postgres::start().await else { return };
+    let mut database = Postgres::start().await;
     let place = Place::new("buddies");
     let mut nodes = three(&place, &database.url(), &[]).await;
     let talk = Talk::begin(&nodes).await;
@@ -243,7 +240,7 @@ async fn each_message_is_stored_once_and_reaches_all_windows() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn people_go_on_talking_through_a_failover_of_the_database() {
-    let Some(mut primary) = Postgres::start().await else { return };
+    let mut primary = Postgres::start().await;
     let (standby, relay, place) =
         (primary.standby().await, Relay::to(primary.port).await, Place::new("failover"));
     let nodes =
@@ -267,9 +264,9 @@ async fn people_go_on_talking_through_a_failover_of_the_database() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_outbox_outlives_a_frozen_publisher_behind_pgbouncer_with_tls() {
-    let Some(database) = Postgres::start().await else { return };
+    let database = Postgres::start().await;
     let (files, place) = (Place::new("pooler"), Place::new("frozen"));
-    let Some((pooler, authority)) = database.pooler(&files).await else { return };
+    let (pooler, authority) = database.pooler(&files).await;
     let url = format!("postgres://postgres@localhost:{}/postgres?sslmode=verify-full", pooler.port);
     let mut nodes = three(&place, &url, &[&format!("SSL_CERT_FILE={authority}")]).await;
     // Nobody talks through the publisher, and only the second window reads there.
@@ -403,7 +400,7 @@ async fn one_node_keeps_its_messages_in_a_file() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn three_browser_windows_show_consistent_messages_and_unread_counts() {
-    let Some(chromium) = has_stock_clients().then(chromium).flatten() else { return };
+    let chromium = chromium();
     let place = Place::new("buddies-page");
     let node = Chat::start_program(program("buddies"), &place, &["--http", "127.0.0.1:0"]).await;
     let shots = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("buddies");
@@ -449,9 +446,9 @@ async fn bad_options_and_a_missing_database_are_explained() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn errors_of_tls_to_the_database_say_what_to_set() {
-    let Some(database) = Postgres::start().await else { return };
+    let database = Postgres::start().await;
     let place = Place::new("advice");
-    let Some((pooler, _)) = database.pooler(&place).await else { return };
+    let (pooler, _) = database.pooler(&place).await;
     for (query, advice) in [
         ("", "sslmode=require"),
         ("?sslmode=require", "SSL_CERT_FILE"),

@@ -11,25 +11,19 @@ async fn drive(args: &[&str]) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_script_has_channels_typed_messages_listeners_and_errors() {
-    if support::has_stock_clients() {
-        drive(&["drivers/script/channels.mjs"]).await;
-    }
+    drive(&["drivers/script/channels.mjs"]).await;
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_script_follows_its_user_and_recovers_against_a_real_node() {
-    if support::has_stock_clients() {
-        drive(&["drivers/script/user-changes.mjs"]).await;
-    }
+    drive(&["drivers/script/user-changes.mjs"]).await;
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_stand_in_of_the_seeded_run_says_what_a_node_says() {
-    if support::has_stock_clients() {
-        drive(&["seeded/contract.mjs"]).await;
-    }
+    drive(&["seeded/contract.mjs"]).await;
 }
 
 /// Goal: the rules owner, once, outcome and recovery hold for the script and the hooks. So do the known cases.
@@ -37,18 +31,14 @@ async fn the_stand_in_of_the_seeded_run_says_what_a_node_says() {
 #[ignore = "full tier: other software"]
 async fn the_script_keeps_its_rules_in_seeded_runs_and_in_known_cases() {
     for driver in ["seeded/run.mjs", "seeded/cases.mjs"] {
-        if support::has_stock_clients() {
-            assert!(support::node_js(&[driver]).status().await.unwrap().success());
-        }
+        assert!(support::node_js(&[driver]).status().await.unwrap().success());
     }
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn react_never_renders_the_data_of_one_user_for_the_next() {
-    let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
-        return;
-    };
+    let chromium = support::chromium();
     drive(&["pages/script/react-users.mjs", "--chromium", &chromium]).await;
 }
 
@@ -56,9 +46,7 @@ async fn react_never_renders_the_data_of_one_user_for_the_next() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_fails_over_to_another_host_or_hears_why_not_in_time() {
-    let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
-        return;
-    };
+    let chromium = support::chromium();
     drive(&["pages/script/two-hosts.mjs", "--chromium", &chromium]).await;
 }
 
@@ -67,8 +55,8 @@ async fn a_page_fails_over_to_another_host_or_hears_why_not_in_time() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_react_page_with_twenty_channels_behind_nginx_loses_nothing() {
-    let has_all = support::has_stock_clients() && support::has_program("nginx");
-    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    support::require_program("nginx");
+    let chromium = support::chromium();
     let rounds = support::rounds(2).to_string();
     for transport in ["websocket", "long-polling"] {
         drive(&["pages/script/many-channels.mjs", transport, &rounds, "--chromium", &chromium])

@@ -24,10 +24,8 @@ fn the_guide_has_the_tested_server() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn two_pages_equal_the_database_after_kills_and_a_freeze() {
-    let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
-        return;
-    };
-    let Some(database) = Postgres::start().await else { return };
+    let chromium = support::chromium();
+    let database = Postgres::start().await;
     database.answers().await.batch_execute(&code("sql")).await.unwrap();
     let server = env!("CARGO_BIN_EXE_chat-server");
     let mut driver = support::node_js(&["pages/examples/chat-guide.mjs", server, &database.url()]);

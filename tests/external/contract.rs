@@ -3,13 +3,11 @@
 use crate::support;
 
 async fn run(part: &str) {
-    if support::has_stock_clients() {
-        let site = env!("CARGO_BIN_EXE_contract-site");
-        let puppet = env!("CARGO_BIN_EXE_contract-puppet");
-        let seeds = support::rounds(2).to_string();
-        let args = ["contract/run.mjs", site, puppet, "--part", part, "--seeds", &seeds];
-        assert!(support::node_js(&args).status().await.unwrap().success());
-    }
+    let site = env!("CARGO_BIN_EXE_contract-site");
+    let puppet = env!("CARGO_BIN_EXE_contract-puppet");
+    let seeds = support::rounds(2).to_string();
+    let args = ["contract/run.mjs", site, puppet, "--part", part, "--seeds", &seeds];
+    assert!(support::node_js(&args).status().await.unwrap().success());
 }
 
 /// `ROUNDS=50` sets the number of sequences.

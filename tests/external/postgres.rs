@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 use tokio_postgres::{Client, NoTls};
 
 use crate::certificates::certify;
-use crate::support::{Broker, Place, TIMEOUT, is_ci, reserved_addr, spawn, within};
+use crate::support::{Broker, Place, TIMEOUT, missing, reserved_addr, spawn, within};
 
 /// A server with an empty database. It ends when this is dropped.
 pub(crate) struct Postgres {
@@ -23,16 +23,10 @@ pub(crate) struct Postgres {
 }
 
 impl Postgres {
-    /// Starts a server. If none is installed, prints that, or fails if `CI` is set.
-    pub(crate) async fn start() -> Option<Self> {
-        let Some(programs) = programs() else {
-            assert!(!is_ci(), "tests need PostgreSQL if CI is set");
-            eprintln!(
-                "\n*** SKIPPED, for want of PostgreSQL; bash tests/all.sh installs it when root\n"
-            );
-            return None;
-        };
-        Some(Self::made_by(programs, "initdb", &["-A", "trust"]).await)
+    /// Starts a server.
+    pub(crate) async fn start() -> Self {
+        let programs = programs().unwrap_or_else(|| missing("PostgreSQL"));
+        Self::made_by(programs, "initdb", &["-A", "trust"]).await
     }
 
     /// Starts a standby of this server.
@@ -69,14 +63,10 @@ impl Postgres {
     }
 
     /// Starts PgBouncer in transaction mode, with TLS for its clients. Returns it with the file of its authority.
-    pub(crate) async fn pooler(&self, place: &Place) -> Option<(Broker, String)> {
+    pub(crate) async fn pooler(&self, place: &Place) -> (Broker, String) {
         let program = Path::new("/usr/sbin/pgbouncer");
         if !program.exists() {
-            assert!(!is_ci(), "tests need PgBouncer if CI is set");
-            eprintln!(
-                "\n*** SKIPPED, for want of PgBouncer; bash tests/all.sh installs it when root\n"
-            );
-            return None;
+            missing("PgBouncer");
         }
         let ([ca, cert, key], port) = (certify(place), reserved_addr().port());
         let settings = format!(
@@ -92,7 +82,7 @@ impl Postgres {
             chown(place.dir(), Some(user), Some(group)).unwrap();
             arguments.extend(["-u", "postgres"]);
         }
-        Some((Broker::start_at(port, program.into(), &arguments).await, ca))
+        (Broker::start_at(port, program.into(), &arguments).await, ca)
     }
 
     /// Returns the URL of its database.

@@ -9,9 +9,7 @@ use crate::support;
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn pages_behind_round_robin_push_again_after_each_fault_in_time() {
-    if !support::has_program("nginx") || !support::has_stock_clients() {
-        return;
-    }
+    support::require_program("nginx");
     let own = env!("CARGO_BIN_EXE_push-site");
     let site = std::env::var("PUSH_SITE").unwrap_or_else(|_| own.to_owned());
     let rounds = support::rounds(1).to_string();

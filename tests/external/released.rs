@@ -2,7 +2,7 @@
 
 use std::process::Output;
 
-use crate::support::{Chat, Client, Mark, Place, example, has_stock_clients, node_js};
+use crate::support::{Chat, Client, Mark, Place, example, node_js};
 use tokio::process::Command;
 
 #[tokio::test]
@@ -144,9 +144,7 @@ async fn the_script_and_the_hooks_offer_all_that_the_released_ones_did() {
 }
 
 async fn drive(args: &[&str]) {
-    if has_stock_clients() {
-        assert!(node_js(args).status().await.unwrap().success());
-    }
+    assert!(node_js(args).status().await.unwrap().success());
 }
 
 /// Returns the TCP port on which a process listens, if there is one yet.

@@ -12,7 +12,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use super::{Chat, Place, is_ci};
+use super::{Chat, Place};
 
 /// The requirements for the machine.
 const NEEDS: &str =
@@ -90,15 +90,10 @@ pub(crate) struct Hosts {
 }
 
 impl Hosts {
-    /// Creates the network, and moves this thread into it. Returns `None` and prints the reason if the
-    /// machine does not allow that. If `CI` is set, the test fails instead.
-    pub(crate) fn enter(hosts: usize) -> Option<Self> {
+    /// Creates the network, and moves this thread into it.
+    pub(crate) fn enter(hosts: usize) -> Self {
         let namespaces = (0..=hosts).map(|_| Namespace::new()).collect::<Option<Vec<_>>>();
-        let Some(mut hosts) = namespaces else {
-            assert!(!is_ci(), "{NEEDS}");
-            eprintln!("*** SKIPPED: {NEEDS}");
-            return None;
-        };
+        let mut hosts = namespaces.expect(NEEDS);
         let home = hosts.pop().expect("there is one more namespace than hosts");
         for switch in [Switch::First, Switch::Second] {
             home.run(&format!("ip link add {} type bridge forward_delay 0", switch.name()));
@@ -112,7 +107,7 @@ impl Hosts {
         let file = File::open(network.home.file("net")).unwrap();
         let kind = rustix::thread::LinkNameSpaceType::Network;
         rustix::thread::move_into_link_name_space(file.as_fd(), Some(kind)).unwrap();
-        Some(network)
+        network
     }
 
     /// Connects a host to the first switch.

@@ -46,9 +46,8 @@ pub(crate) use {
     relay::Relay,
     sequence::Sequence,
     stock::{
-        chromium, firefox, has_board_packages, has_program, has_stock_clients, installed,
-        java_socket_io, kosoku, nats_server, node_js, python_with_socket_io, schemathesis,
-        socket_io_source,
+        chromium, firefox, installed, java_socket_io, kosoku, missing, nats_server, node_js,
+        python_with_socket_io, require_packages, require_program, schemathesis, socket_io_source,
     },
     stream::{Event, Stream},
 };
@@ -210,6 +209,6 @@ pub(crate) fn limit(limit: Duration) -> Duration {
     if is_ci() { limit * 2 } else { limit }
 }
 
-pub(crate) fn is_ci() -> bool {
+fn is_ci() -> bool {
     std::env::var_os("CI").is_some_and(|ci| !ci.is_empty())
 }

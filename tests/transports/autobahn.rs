@@ -1,7 +1,6 @@
 //! Runs Autobahn, the WebSocket test suite, against a node.
 //!
-//! The test needs `kosoku` from PyPI, which `bash tests/all.sh` installs. Without it, the test prints that it
-//! is skipped, or fails if `CI` is set.
+//! The test needs `kosoku` from PyPI, which `bash tests/all.sh` installs.
 //!
 //! Group 9 is left out because its messages are larger than a node accepts. Groups 12 and 13 are left out
 //! because they test compression, which a node does not offer (see docs/limits.md).
@@ -41,7 +40,7 @@ async fn echo(session: Session, message: Message) -> Result<(), Close> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
 async fn a_node_passes_every_case_of_autobahn_in_time() {
-    let Some(kosoku) = support::kosoku() else { return };
+    let kosoku = support::kosoku();
     let node = Place::new("autobahn").node().route("/echo", echo).start().await.unwrap();
     let http = support::serve(&node);
     let http = without_pings(http).await;

@@ -84,9 +84,6 @@ async fn start(place: &Place, worker: &Worker) -> Node {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_is_slowed_by_its_handler_and_told_of_each_dropped_push() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("backlogs");
     let node = start(&place, &Worker::default()).await;
     let site = format!("http://{}", serve(&node));
@@ -98,9 +95,6 @@ async fn a_page_is_slowed_by_its_handler_and_told_of_each_dropped_push() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_socket_io_client_that_is_ahead_of_its_handler_stays_connected() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("backlog-io");
     let node = start(&place, &Worker::default()).await;
     let url = format!("http://{}/live", serve(&node));
@@ -112,9 +106,6 @@ async fn a_socket_io_client_that_is_ahead_of_its_handler_stays_connected() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_that_polls_any_node_learns_why_its_session_has_ended_and_what_was_dropped() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let (place, worker) = (Place::new("ends"), Worker::default());
     let nodes = [start(&place, &worker).await, start(&place, &worker).await];
     support::meet(nodes.each_ref()).await;

@@ -92,9 +92,6 @@ async fn the_rust_client_renews_its_credential_unnoticed_by_the_application() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_renews_its_credential_over_every_transport() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let (_place, node) = start("renewals").await;
     let url = format!("http://{}{ROOM}", serve(&node));
     let life = SCRIPT_LIFE.as_millis().to_string();

@@ -75,9 +75,6 @@ const TEXTS: [(&str, Option<&str>); 52] = [
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
 async fn any_text_arrives_as_one_event_however_the_stream_is_split() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("sse");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
     let http = serve(&node);
@@ -92,15 +89,13 @@ async fn any_text_arrives_as_one_event_however_the_stream_is_split() {
     let mut args = vec!["pages/stock/event-source.mjs", texts.to_str().unwrap(), &target];
     args.extend(urls.as_flattened().iter().map(String::as_str));
     let chromium = support::chromium();
-    if let Some(chromium) = &chromium {
-        args.extend(["--chromium", chromium]);
-    }
+    args.extend(["--chromium", &chromium]);
     let output = support::node_js(&args).output().await.unwrap();
     let why = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{why}");
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();
     let readers = told["readers"].as_array().unwrap();
-    assert_eq!(readers.len(), if chromium.is_some() { 8 } else { 4 });
+    assert_eq!(readers.len(), 8);
     for reader in readers {
         check(reader);
     }

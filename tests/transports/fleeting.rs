@@ -78,9 +78,6 @@ async fn a_fleeting_message_reaches_every_kind_of_client_and_is_not_kept() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_sends_and_gets_fleeting_messages_over_each_transport() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("fleeting-script");
     let (_node, addr) = start(&place).await;
     let args = ["drivers/script/fleeting.mjs", &format!("http://{addr}")];

@@ -1,7 +1,6 @@
 //! Clients of every kind, from raw bytes on a connection to browsers behind a proxy.
 //!
-//! Some tests need Node, Chromium, Python or proxies, which `bash tests/all.sh` installs. Without them, they
-//! print that they are skipped, or fail if `CI` is set.
+//! Some tests need Node, Chromium, Python or proxies, which `bash tests/all.sh` installs.
 
 #![cfg_attr(
     not(target_os = "linux"),

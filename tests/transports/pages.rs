@@ -1,7 +1,6 @@
 //! Pages with the script that every node serves, in Chromium: in old browsers, and in many tabs.
 //!
-//! The tests need Node, Chromium and npm packages, which `bash tests/all.sh` installs. Without them, the
-//! tests print that they are skipped, or fail if `CI` is set.
+//! The tests need Node, Chromium and npm packages, which `bash tests/all.sh` installs.
 
 use crate::support::{self, Chat, Mark, Place};
 
@@ -12,11 +11,6 @@ async fn two(name: &str) -> [Chat; 2] {
         chat.sees(2, Mark::default()).await;
     }
     chats
-}
-
-/// Returns the browser, if the drivers can be run.
-fn browser() -> Option<String> {
-    support::has_stock_clients().then(support::chromium).flatten()
 }
 
 /// Runs a driver, which must succeed.
@@ -31,9 +25,7 @@ async fn run(driver: &str, args: &[&str]) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_in_an_old_browser_reloads_and_moves_when_its_node_drains() {
-    let Some(chromium) = browser() else {
-        return;
-    };
+    let chromium = support::chromium();
     let [mut a, b] = two("older").await;
     let (urls, pid) = ([a.url(""), b.url("")], a.pid().to_string());
     run("pages/script/old-browsers.mjs", &[&urls[0], &pid, &urls[1], "--chromium", &chromium])
@@ -46,9 +38,7 @@ async fn a_page_in_an_old_browser_reloads_and_moves_when_its_node_drains() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_session_on_leave() {
-    let Some(chromium) = browser() else {
-        return;
-    };
+    let chromium = support::chromium();
     let [a, _b] = two("visits").await;
     run("pages/script/page-lifecycle.mjs", &[&a.url(""), "--chromium", &chromium]).await;
 }
@@ -57,9 +47,7 @@ async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_se
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn eight_tabs_without_websockets_get_every_message_and_push_without_delay_in_time() {
-    let Some(chromium) = browser() else {
-        return;
-    };
+    let chromium = support::chromium();
     let [a, _b] = two("tabs").await;
     for by in ["sse", "long-polling"] {
         run("pages/script/many-tabs.mjs", &[&a.url(""), "--by", by, "--chromium", &chromium]).await;

@@ -160,9 +160,6 @@ async fn an_event_stream_has_events_about_presence() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_sees_who_is_present_over_each_transport() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("presence-script");
     let (_node, addr) = start(&place).await;
     let args = ["drivers/script/presence.mjs", &format!("http://{addr}")];

@@ -4,8 +4,7 @@
 //! Sticky sessions are not needed. nginx forwards no WebSocket upgrade unless it is
 //! configured to. A stock client then falls back to another transport by itself.
 //!
-//! `bash tests/all.sh` installs the proxies if it runs as root. Without them, the tests print that they are
-//! skipped, or fail if `CI` is set.
+//! `bash tests/all.sh` installs the proxies if it runs as root.
 
 use std::{
     collections::BTreeSet,
@@ -153,18 +152,16 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy and its nodes. Returns `None` if the proxy is not installed.
-    async fn start(kind: Kind) -> Option<Self> {
-        if !support::has_program(kind.program()) {
-            return None;
-        }
+    /// Starts a proxy and its nodes.
+    async fn start(kind: Kind) -> Self {
+        support::require_program(kind.program());
         let place = Place::new("proxies");
         let node = || place.node().route("/chat/{room}", publish).start();
         let nodes = [node().await.unwrap(), node().await.unwrap()];
         meet(nodes.each_ref()).await;
         let behind = nodes.each_ref().map(|node| serve(node).to_string());
         let (http, child) = start(kind, &place, &behind).await;
-        Some(Self { http, nodes, _place: place, _child: child })
+        Self { http, nodes, _place: place, _child: child }
     }
 }
 
@@ -250,7 +247,7 @@ async fn polling(http: SocketAddr, nodes: &[Node]) -> BTreeSet<String> {
 
 /// Tries every transport, with clients that know nothing but HTTP.
 async fn transports_work_through(kind: Kind) {
-    let Some(proxy) = Proxy::start(kind).await else { return };
+    let proxy = Proxy::start(kind).await;
     let http = proxy.http;
     for transport in ["sse", "streaming"] {
         let heard = within(TIMEOUT, transport, streaming(http, transport)).await;
@@ -319,7 +316,7 @@ const LAST: &str = "last";
 /// Method: clients post numbers one after the other, and others read them. The requests of each client go to
 /// both nodes. One node drains and ends meanwhile, and the clients post some more numbers after that.
 async fn a_node_leaves_behind(kind: Kind) {
-    let Some(proxy) = Proxy::start(kind).await else { return };
+    let proxy = Proxy::start(kind).await;
     let http = proxy.http;
     let (tell, mut hears) = mpsc::unbounded_channel();
     let mut readers = Vec::new();
@@ -450,11 +447,8 @@ async fn clients_lose_nothing_when_a_node_behind_apache_leaves() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn stock_clients_fall_back_to_a_transport_that_works() {
-    if !support::has_stock_clients() {
-        return;
-    }
     for kind in ALL {
-        let Some(proxy) = Proxy::start(kind).await else { continue };
+        let proxy = Proxy::start(kind).await;
         for (generation, transport, fallback) in [
             ("5", "websocket", "long-polling"),
             ("5", "websocket", "sse"),
@@ -478,11 +472,8 @@ async fn stock_clients_fall_back_to_a_transport_that_works() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
-    if !support::has_stock_clients() {
-        return;
-    }
     for kind in ALL {
-        let Some(proxy) = Proxy::start(kind).await else { continue };
+        let proxy = Proxy::start(kind).await;
         let best = if kind.passes_on_upgrades() { "websocket" } else { "sse" };
         for (transport, only) in [(best, &[][..]), ("long-polling", &["--only", "long-polling"])] {
             let url = format!("http://{}/chat/script-{transport}", proxy.http);
@@ -504,11 +495,8 @@ async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
-    if !support::has_stock_clients() {
-        return;
-    }
     for kind in [Kind::NginxWithReuse, Kind::Haproxy, Kind::Apache] {
-        let Some(proxy) = Proxy::start(kind).await else { continue };
+        let proxy = Proxy::start(kind).await;
         let best = if kind.passes_on_upgrades() { "websocket" } else { "sse" };
         let transports = [best, best, "sse", "sse", "long-polling", "long-polling"];
         let mut scripts = Vec::new();

@@ -149,9 +149,6 @@ async fn a_handler_learns_that_the_client_it_has_asked_is_gone() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_asks_and_answers_over_each_transport() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("questions-script");
     let (_node, addr) = start(&place).await;
     let output =

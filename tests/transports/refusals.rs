@@ -64,9 +64,7 @@ async fn the_rust_client_splits_a_post_that_is_too_long_for_a_proxy() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_script_reports_refused_posts_and_websockets() {
-    if support::has_stock_clients() {
-        let place = Place::new("refusals");
-        run(&["drivers/script/refused-posts.mjs", &format!("http://{}/chat", start(&place).await)])
-            .await;
-    }
+    let place = Place::new("refusals");
+    run(&["drivers/script/refused-posts.mjs", &format!("http://{}/chat", start(&place).await)])
+        .await;
 }

@@ -61,9 +61,7 @@ async fn start(place: &Place, runs: &Runs) -> (SocketAddr, [Node; 3], Child) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn each_push_of_the_rust_client_runs_once_behind_round_robin() {
-    if !support::has_program("nginx") {
-        return;
-    }
+    support::require_program("nginx");
     let (place, runs) = (Place::new("round-robin"), Runs::default());
     let (http, _nodes, _nginx) = start(&place, &runs).await;
     for polls in [false, true] {
@@ -86,9 +84,7 @@ async fn each_push_of_the_rust_client_runs_once_behind_round_robin() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn each_push_of_the_script_runs_once_behind_round_robin() {
-    if !support::has_program("nginx") || !support::has_stock_clients() {
-        return;
-    }
+    support::require_program("nginx");
     let (place, runs) = (Place::new("round-robin-script"), Runs::default());
     let (http, _nodes, _nginx) = start(&place, &runs).await;
     for transport in ["websocket", "sse", "long-polling"] {

@@ -1,7 +1,6 @@
 //! The stock client of Socket.IO, and the official test suites of its two protocols.
 //!
-//! The tests need Node and npm packages, which `bash tests/all.sh` installs. Without them, the tests print
-//! that they are skipped, or fail if `CI` is set.
+//! The tests need Node and npm packages, which `bash tests/all.sh` installs.
 
 use std::{
     collections::BTreeSet,
@@ -30,9 +29,6 @@ pub(super) async fn run(driver: &[&str]) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests_in_time() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("socketio");
     let [a, b] = [Chat::join(&place).await, Chat::join(&place).await];
     for chat in [&a, &b] {
@@ -54,9 +50,6 @@ async fn socket_io_clients_lose_nothing_whichever_node_gets_their_requests_in_ti
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_socket_io_client_is_reported_as_recovered_only_if_it_missed_nothing() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let mut limits = Limits::default();
     limits.topic_messages = 20;
     let io = SocketIo::new().recovery(true);
@@ -85,9 +78,7 @@ async fn acknowledge(_: Socket, event: Event) -> Result<(), HandlerError> {
 /// Runs an official test suite against a node that is configured as the specification requires. `suite` is
 /// the suite's path in the Socket.IO repository.
 async fn official(suite: &str, io: SocketIo) {
-    let Some(source) = support::socket_io_source().filter(|_| support::has_stock_clients()) else {
-        return;
-    };
+    let source = support::socket_io_source();
     let io = io
         .ping_interval(Duration::from_millis(300))
         .ping_timeout(Duration::from_millis(200))
@@ -168,9 +159,6 @@ async fn kick(socket: Socket, event: Event) -> Result<(), HandlerError> {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn socket_io_clients_of_different_nodes_share_rooms_and_ask_each_other() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let io = || {
         let rooms = Namespace::new()
             .authorize(admit)
@@ -215,9 +203,6 @@ async fn order(calls: Calls, socket: Socket, event: Event) -> Result<(), Handler
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn an_event_with_a_key_is_handled_once_however_often_it_is_sent() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let calls = Calls::default();
     let place = Place::new("retries");
     let start = || {
@@ -283,9 +268,6 @@ async fn type_on(socket: Socket, event: Event) -> Result<(), HandlerError> {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_volatile_socket_io_event_is_not_replayed_and_does_not_break_recovery() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let chat = Namespace::new().on("say", say).on("type", type_on);
     let io = SocketIo::new().recovery(true).ns("/chat", chat);
     let node = Place::new("volatile").node().socket_io(io).start().await.unwrap();
@@ -298,9 +280,7 @@ async fn a_volatile_socket_io_event_is_not_replayed_and_does_not_break_recovery(
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_redis_emitter_reaches_clients_of_all_nodes() {
-    if !support::has_stock_clients() || !support::has_program("redis-server") {
-        return;
-    }
+    support::require_program("redis-server");
     let arguments = ["--port", "PORT", "--bind", "127.0.0.1", "--save", ""];
     let redis = support::Broker::start("redis-server".into(), &arguments).await;
     let place = Place::new("emitter");

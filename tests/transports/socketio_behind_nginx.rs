@@ -91,9 +91,7 @@ impl Site {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn socket_io_clients_behind_nginx_lose_nothing_in_time() {
-    if !support::has_stock_clients() || !support::has_program("nginx") {
-        return;
-    }
+    support::require_program("nginx");
     let rounds = support::rounds(1);
     let mut site = Site::start().await;
     let count = (200 * rounds).to_string();
@@ -108,8 +106,8 @@ async fn socket_io_clients_behind_nginx_lose_nothing_in_time() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_with_socket_io_behind_nginx_loses_nothing() {
-    let has_all = support::has_stock_clients() && support::has_program("nginx");
-    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    support::require_program("nginx");
+    let chromium = support::chromium();
     let mut site = Site::start().await;
     for breaks in ["0", "1"] {
         let more = ["--chromium", &chromium, "--break", breaks];

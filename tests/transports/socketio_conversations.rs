@@ -120,9 +120,6 @@ async fn start(place: &Place, recovery: bool) -> Node {
 }
 
 async fn compare(mode: &str) {
-    if !support::has_stock_clients() {
-        return;
-    }
     let (alone, pair, recovery) = (Place::new("alone"), Place::new("pair"), mode == "recovery");
     let nodes =
         [start(&alone, recovery).await, start(&pair, recovery).await, start(&pair, recovery).await];
@@ -153,10 +150,8 @@ async fn succeeds(command: &mut Command) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_python_and_java_clients_send_and_get_bytes() {
-    let (Some(python), Some(jars)) = (support::python_with_socket_io(), support::java_socket_io())
-    else {
-        return;
-    };
+    let python = support::python_with_socket_io();
+    let jars = support::java_socket_io();
     let place = Place::new("languages");
     let node = start(&place, false).await;
     let url = format!("http://{}", serve(&node));
@@ -172,7 +167,7 @@ async fn the_python_and_java_clients_send_and_get_bytes() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_java_client_notices_that_a_drain_ends_its_websocket() {
-    let Some(jars) = support::java_socket_io() else { return };
+    let jars = support::java_socket_io();
     let place = Place::new("java-drain");
     let namespaces = SocketIo::new().ns("/", Namespace::new());
     let node = place.node().socket_io(namespaces).start().await.unwrap();
@@ -193,7 +188,7 @@ async fn the_java_client_notices_that_a_drain_ends_its_websocket() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_python_clients_that_poll_connect_again_after_a_drain() {
-    let Some(python) = support::python_with_socket_io() else { return };
+    let python = support::python_with_socket_io();
     let place = Place::new("python-drain");
     let start = || place.node().socket_io(SocketIo::new().ns("/", Namespace::new())).start();
     let nodes = [start().await.unwrap(), start().await.unwrap()];

@@ -327,9 +327,6 @@ async fn a_connection_ends_when_its_token_expires() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_stock_client_renews_its_token_and_misses_nothing() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let shop = Shop::start("token-stock").await;
     let urls: Vec<_> = shop.addresses.iter().map(|http| format!("http://{http}")).collect();
     let ana = shop.nodes[0].cluster().user("ana");

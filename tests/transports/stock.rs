@@ -1,7 +1,6 @@
 //! The stock clients from npm, `exosphere.js`, and the chat's page in Chromium, on two nodes.
 //!
-//! The tests need Node, Chromium and npm packages, which `bash tests/all.sh` installs. Without them, the
-//! tests print that they are skipped, or fail if `CI` is set.
+//! The tests need Node, Chromium and npm packages, which `bash tests/all.sh` installs.
 
 use std::path::Path;
 
@@ -29,9 +28,6 @@ async fn run(driver: &str, args: &[&str]) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn both_generations_of_atmosphere_js_exchange_messages_across_nodes() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let [a, b] = two("exchange").await;
     let path = "/chat/exchange";
     let messages = std::env::var("MESSAGES").unwrap_or_else(|_| "2000".to_owned());
@@ -41,9 +37,6 @@ async fn both_generations_of_atmosphere_js_exchange_messages_across_nodes() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn atmosphere_js_gets_missed_messages_after_a_reconnect() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let [a, b] = two("reconnect").await;
     let path = "/chat/reconnect";
     run("drivers/atmosphere/reconnect.mjs", &[&a.url(path), &b.url(path)]).await;
@@ -52,9 +45,6 @@ async fn atmosphere_js_gets_missed_messages_after_a_reconnect() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn atmosphere_rooms_of_both_dialects_interoperate_across_two_nodes() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let [a, b] = two("rooms").await;
     run("drivers/atmosphere/rooms-protocol.mjs", &[&a.url("/rooms"), &b.url("/rooms")]).await;
 }
@@ -62,9 +52,7 @@ async fn atmosphere_rooms_of_both_dialects_interoperate_across_two_nodes() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
-    let Some(chromium) = support::has_stock_clients().then(support::chromium).flatten() else {
-        return;
-    };
+    let chromium = support::chromium();
     let [a, b] = two("rooms-page").await;
     run(
         "pages/stock/atmosphere-frameworks.mjs",
@@ -78,8 +66,8 @@ async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn stock_pages_lose_no_message_in_a_rolling_restart() {
-    let has_all = support::has_stock_clients() && support::has_program("nginx");
-    let Some(chromium) = has_all.then(support::chromium).flatten() else { return };
+    support::require_program("nginx");
+    let chromium = support::chromium();
     let chat = support::example("chat");
     run("pages/stock/atmosphere-deploys.mjs", &[chat.to_str().unwrap(), "--chromium", &chromium])
         .await;
@@ -88,9 +76,6 @@ async fn stock_pages_lose_no_message_in_a_rolling_restart() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let [a, b] = two("script").await;
     let path = "/chat/script";
     run("drivers/script/cut-connections.mjs", &[&a.url(path), &b.url(path), "1000"]).await;
@@ -101,9 +86,6 @@ async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js(
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_loses_nothing_when_its_requests_reach_any_node_and_one_is_killed() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let [a, b] = two("requests").await;
     let path = "/chat/requests";
     run("drivers/script/without-websockets.mjs", &[&a.url(path), &b.url(path), "500"]).await;
@@ -119,9 +101,6 @@ async fn exosphere_js_loses_nothing_when_its_requests_reach_any_node_and_one_is_
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_draining_node_sends_exosphere_js_to_another_node() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let [mut a, b] = two("drain").await;
     let path = "/chat/drain";
     run("drivers/script/drain.mjs", &[&a.url(path), &a.pid().to_string(), &b.url(path)]).await;
@@ -133,9 +112,7 @@ async fn a_draining_node_sends_exosphere_js_to_another_node() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let [a, b] = two("cycles").await;
     let cycles = std::env::var("CYCLES").map_or(6, |cycles| cycles.parse::<u32>().unwrap());
     let (seconds, cycles) = ((300 + 6 * cycles).to_string(), cycles.to_string());
@@ -148,9 +125,6 @@ async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_installs_as_an_npm_package_with_types() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("package");
     let chat = Chat::join(&place).await;
     run("drivers/script/npm-package.mjs", &[env!("CARGO_PKG_VERSION"), &chat.url("/")]).await;
@@ -159,9 +133,7 @@ async fn exosphere_js_installs_as_an_npm_package_with_types() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_page_chats_across_two_nodes_in_chromium() {
-    let (true, Some(chromium)) = (support::has_stock_clients(), support::chromium()) else {
-        return;
-    };
+    let chromium = support::chromium();
     let [a, b] = two("page").await;
     let shots = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap().join("screenshots");
     let shots = shots.to_str().unwrap();

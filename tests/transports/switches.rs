@@ -60,9 +60,6 @@ async fn without_websockets_the_rust_client_polls_and_socket_io_offers_no_upgrad
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: other software"]
 async fn clients_in_javascript_fall_back() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let ((_first, streams), (_second, polls)) = tokio::join!(
         without(&[Transport::WebSocket, Transport::SocketIoPolling]),
         without(&[Transport::WebSocket, Transport::EventStream, Transport::SocketIoWebSocket]),

@@ -63,9 +63,6 @@ async fn every_stock_client_works_over_each_of_its_transports() {
 }
 
 async fn try_cells(wanted: &str) {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("table");
     let nodes = [start(&place).await, start(&place).await];
     meet(nodes.each_ref()).await;

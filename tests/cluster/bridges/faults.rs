@@ -71,7 +71,7 @@ pub(super) fn subscribe(node: &Node, topic: &str) -> Subscription {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn an_unreadable_bridge_position_is_replaced() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let (place, mut redis) = (Place::new("unreadable"), connected(&broker).await);
     let keys = ["in", "out"].map(|name| format!("exosphere:{}:{name}", place.cluster()));
     for key in &keys {
@@ -97,7 +97,7 @@ async fn an_unreadable_bridge_position_is_replaced() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_bridge_pauses_at_an_entry_for_a_closed_topic_until_the_topic_opens() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let (place, mut redis) = (Place::new("closed"), connected(&broker).await);
     let bridge = Bridge::redis_stream(format!("redis://127.0.0.1:{}", broker.port), "orders");
     let bridge = bridge.into_topic("{topic}").name("in");
@@ -121,7 +121,7 @@ async fn a_bridge_pauses_at_an_entry_for_a_closed_topic_until_the_topic_opens() 
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_message_with_a_subject_outside_the_stream_blocks_no_other_message() {
-    let Some(broker) = nats().await else { return };
+    let broker = nats().await;
     let client = async_nats::connect(broker.nats_url()).await.unwrap();
     let subjects = vec!["chat.*".to_owned()];
     let config = super::stream::Config { name: "chats".into(), subjects, ..Default::default() };
@@ -148,7 +148,7 @@ async fn a_message_with_a_subject_outside_the_stream_blocks_no_other_message() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let (place, mut redis) = (Place::new("gap"), connected(&broker).await);
     let bridge = Bridge::redis_stream(format!("redis://127.0.0.1:{}", broker.port), "orders");
     let bridge = bridge.into_topic("/chat/orders").name("in");
@@ -197,7 +197,8 @@ async fn subscribers_get_a_gap_where_redis_trimmed_the_stream() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_broker_that_hangs_delays_messages_but_loses_none() {
-    let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
+    let redis = redis_server().await;
+    let nats = nats().await;
     let urls = [format!("redis://127.0.0.1:{}", redis.port), nats.nats_url()];
     let mut others =
         [Other::redis(&redis).await, Other::jetstream(std::slice::from_ref(&nats)).await];
@@ -246,7 +247,8 @@ async fn a_broker_that_hangs_delays_messages_but_loses_none() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn deleting_a_bridge_position_or_stream_loses_no_message() {
-    let (Some(redis), Some(nats)) = (redis_server().await, nats().await) else { return };
+    let redis = redis_server().await;
+    let nats = nats().await;
     let place = Place::new("deleted");
     let bridge = Bridge::redis_stream(format!("redis://127.0.0.1:{}", redis.port), "orders");
     let builder = place.node().bridge(bridge.into_topic("/redis").name("redis"));
@@ -312,7 +314,7 @@ async fn delete(other: &mut Other, place: &Place, what: &str) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_fully_trimmed_stream_causes_a_gap_without_waiting_for_a_new_entry() {
-    let Some(broker) = super::redis_server().await else { return };
+    let broker = super::redis_server().await;
     let place = Place::new("emptied");
     let bridge = Bridge::redis_stream(format!("redis://127.0.0.1:{}", broker.port), "orders");
     let node = place.node().bridge(bridge.into_topic("/orders").name("in")).start().await.unwrap();
@@ -329,7 +331,7 @@ async fn a_fully_trimmed_stream_causes_a_gap_without_waiting_for_a_new_entry() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_bridge_stays_with_the_holder_of_its_lease_until_that_drains() {
-    let Some(broker) = super::nats().await else { return };
+    let broker = super::nats().await;
     let place = Place::new("staying");
     // With this many bridges, the new node has the higher placement weight for at least some.
     let start = async || {
@@ -363,7 +365,7 @@ async fn a_bridge_stays_with_the_holder_of_its_lease_until_that_drains() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_new_node_knows_the_bridge_position_once_it_has_started() {
-    let Some(broker) = nats().await else { return };
+    let broker = nats().await;
     let place = Place::new("informed");
     // The stream does not exist, so nothing is sent.
     let bridge = || Bridge::jetstream(broker.nats_url(), "chats").from_topics("/chats");

@@ -51,7 +51,7 @@ async fn a_publish_that_is_retried_at_another_node_reaches_jetstream_once() {
     fn period() -> u64 {
         SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs() / 595
     }
-    let Some(broker) = nats().await else { return };
+    let broker = nats().await;
     let mut other = Other::jetstream(std::slice::from_ref(&broker)).await;
     let began_in = period();
     publish_and_retry(Bridge::jetstream(broker.nats_url(), "chats")).await;
@@ -70,7 +70,7 @@ async fn a_publish_that_is_retried_at_another_node_reaches_jetstream_once() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_publish_that_is_retried_at_another_node_reaches_redis_once_or_with_the_same_label() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let mut redis = connected(&broker).await;
     let commands = "+@stream +@string +@transaction +type +exists +del +role";
     for (user, keys, copies) in
@@ -101,7 +101,7 @@ async fn a_restart_of_nats_gives_no_warning_but_a_deletion_and_an_outage_do_in_t
     const OUTAGE: &str = "for over 10 s";
     let log = Log::default();
     let _log = tracing::subscriber::set_default(log.clone());
-    let Some(mut broker) = nats().await else { return };
+    let mut broker = nats().await;
     let place = Place::new("restarted");
     Other::jetstream(std::slice::from_ref(&broker)).await;
     let bridge = Bridge::jetstream(broker.nats_url(), "orders").into_topic("/orders");

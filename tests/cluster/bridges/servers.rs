@@ -8,14 +8,14 @@ use super::{
     faults::{connected, subscribe},
     redis_server, runs, text,
 };
-use crate::support::{Broker, Place, TIMEOUT, has_program, nats_server, until, within};
+use crate::support::{Broker, Place, TIMEOUT, nats_server, require_program, until, within};
 
-async fn nats_with(place: &Place, settings: &str) -> Option<Broker> {
+async fn nats_with(place: &Place, settings: &str) -> Broker {
     let file = place.dir().join("nats.conf");
     std::fs::write(&file, settings).unwrap();
     let arguments =
         ["-a", "127.0.0.1", "-p", "PORT", "-js", "-sd", ".", "-c", file.to_str().unwrap()];
-    Some(Broker::start(nats_server()?, &arguments).await)
+    Broker::start(nats_server(), &arguments).await
 }
 
 async fn start(place: &Place, bridge: Bridge) -> Node {
@@ -33,7 +33,7 @@ fn url(broker: &Broker) -> String {
 async fn a_forbidden_or_full_subject_stops_no_other_and_repeats_nothing() {
     let place = Place::new("forbidden");
     let users = r#"no_auth_user: chat, authorization { users: [{ user: chat, password: p, permissions: { publish: { deny: ["chat.secret"] } } }] }"#;
-    let Some(broker) = nats_with(&place, users).await else { return };
+    let broker = nats_with(&place, users).await;
     let config = stream::Config {
         name: "chats".into(),
         subjects: vec!["chat.*".into()],
@@ -66,7 +66,7 @@ async fn a_forbidden_or_full_subject_stops_no_other_and_repeats_nothing() {
 async fn a_backlog_of_large_messages_comes_once_and_in_order_within_the_limits_of_the_server() {
     let place = Place::new("backlog");
     let limits = "max_pending: 16MB, jetstream { limits { max_request_batch: 7 } }";
-    let Some(broker) = nats_with(&place, limits).await else { return };
+    let broker = nats_with(&place, limits).await;
     let context = jetstream::new(async_nats::connect(broker.nats_url()).await.unwrap());
     context
         .create_stream(stream::Config { name: "orders".into(), ..Default::default() })
@@ -101,7 +101,7 @@ async fn add(redis: &mut MultiplexedConnection, id: &str, text: &str) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_stream_that_is_made_anew_loses_nothing_in_silence() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let (place, mut redis) = (Place::new("anew"), connected(&broker).await);
     let node =
         start(&place, Bridge::redis_stream(url(&broker), "orders").into_topic("/orders")).await;
@@ -151,7 +151,7 @@ async fn a_stream_that_is_made_anew_loses_nothing_in_silence() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_large_oldest_entry_is_not_read_again_with_each_new_one() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let (place, mut redis) = (Place::new("traffic"), connected(&broker).await);
     add(&mut redis, "*", &"x".repeat(900_000)).await;
     add(&mut redis, "*", "short").await;
@@ -170,9 +170,7 @@ async fn a_large_oldest_entry_is_not_read_again_with_each_new_one() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_bridge_writes_to_redis_in_cluster_mode_and_waits_while_the_key_has_another_type() {
-    if !has_program("redis-server") {
-        return;
-    }
+    require_program("redis-server");
     let bus = crate::support::reserved_addr().port().to_string();
     let arguments = [
         "--port",
@@ -206,9 +204,7 @@ async fn a_bridge_writes_to_redis_in_cluster_mode_and_waits_while_the_key_has_an
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_sentinel_is_named_as_the_cause() {
-    if !has_program("redis-server") {
-        return;
-    }
+    require_program("redis-server");
     let place = Place::new("sentinel");
     let file = place.dir().join("sentinel.conf");
     std::fs::write(&file, "").unwrap();
@@ -224,7 +220,7 @@ async fn a_sentinel_is_named_as_the_cause() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_password_of_redis_may_have_the_separators_of_a_url() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     let mut redis = connected(&broker).await;
     for password in ["a/b", "a#b", "12?b@c"] {
         cmd("CONFIG").arg(("SET", "requirepass", password)).exec_async(&mut redis).await.unwrap();
@@ -237,7 +233,7 @@ async fn a_password_of_redis_may_have_the_separators_of_a_url() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn entries_that_a_failover_of_redis_has_lost_are_reported_as_that() {
-    let Some(broker) = redis_server().await else { return };
+    let broker = redis_server().await;
     for has_key in [true, false] {
         let (place, mut redis) = (Place::new("behind"), connected(&broker).await);
         let bridge = Bridge::redis_stream(url(&broker), "chats").from_topics("/chats");

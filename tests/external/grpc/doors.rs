@@ -157,9 +157,6 @@ async fn refusals_hold_for_grpc_and_posts(site: &Site, phone: &mut Phone) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn all_clients_share_a_room_on_two_nodes_through_a_kill() {
-    if !support::has_stock_clients() {
-        return;
-    }
     let place = Place::new("doors");
     let ((mut first, mark), (second, other_mark)) =
         (Site::start(&place).await, Site::start(&place).await);

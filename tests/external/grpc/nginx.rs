@@ -11,7 +11,9 @@ use tokio::{
 };
 
 use super::{ACK, Call, Chat, HEARTBEAT, SUBSCRIBE, Said};
-use crate::support::{Place, TIMEOUT, has_program, meet, repository, reserved_addr, spawn, within};
+use crate::support::{
+    Place, TIMEOUT, meet, repository, require_program, reserved_addr, spawn, within,
+};
 
 async fn ignore(_: Session, _: Message) -> Result<(), Close> {
     Ok(())
@@ -53,9 +55,7 @@ async fn nginx(place: &Place, nodes: [SocketAddr; 2]) -> (SocketAddr, Child) {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_quick_rolling_restart_locks_no_client_out() {
-    if !has_program("nginx") {
-        return;
-    }
+    require_program("nginx");
     let place = Place::new("grpc-restarts");
     let addrs = [reserved_addr(), reserved_addr()];
     let mut nodes = [start(&place, addrs[0]).await, start(&place, addrs[1]).await];
@@ -80,9 +80,7 @@ async fn a_quick_rolling_restart_locks_no_client_out() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_stream_that_only_sends_stays_open() {
-    if !has_program("nginx") {
-        return;
-    }
+    require_program("nginx");
     let place = Place::new("grpc-sensor");
     let addr = reserved_addr();
     let _node = start(&place, addr).await;
@@ -101,9 +99,7 @@ async fn a_stream_that_only_sends_stays_open() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn a_client_gets_a_status_of_grpc_while_no_node_answers() {
-    if !has_program("nginx") {
-        return;
-    }
+    require_program("nginx");
     let place = Place::new("grpc-outage");
     let (proxy, _nginx) = nginx(&place, [reserved_addr(), reserved_addr()]).await;
     let client = Client::builder(TokioExecutor::new()).http2_only(true).build_http();

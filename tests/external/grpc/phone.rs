@@ -67,9 +67,7 @@ async fn site(place: &Place) -> Chat {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_client_of_the_manual_goes_on_through_broken_lines_a_kill_and_a_drain() {
-    let Some(python) = support::installed("grpcio-tools-1.86.1", "python", "PYTHON_GRPC") else {
-        return;
-    };
+    let python = support::installed("grpcio-tools-1.86.1", "python", "PYTHON_GRPC");
     let place = Place::new("phone");
     write_client(&python, place.dir()).await;
     let mut sites = [site(&place).await, site(&place).await, site(&place).await];
