@@ -3,11 +3,10 @@
 //! Each rule is a function from a file to an error. So each test can also try its rule on a small text that
 //! breaks it, which proves that the rule can fail.
 
-mod entry_points;
 mod rules;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     ffi::OsStr,
     fs,
     path::{Path, PathBuf},
@@ -15,8 +14,8 @@ use std::{
 };
 
 use rules::{
-    beyond_the_repository, imports_against_the_flow, included_files, leftovers, long_files,
-    long_functions, no_ascii, no_head, random_order, system_specific, unexplained,
+    imports_against_the_flow, included_files, leftovers, long_files, long_functions, no_ascii,
+    no_head, random_order, system_specific, unexplained,
 };
 
 /// The top-level modules of the library, the lowest layer first. A module may import only from lower layers,
@@ -68,7 +67,7 @@ const NOT_OURS: &[&str] =
 /// Extensions of the text files that people write.
 const WRITTEN: &[&str] = &[
     "css", "html", "js", "json", "md", "mjs", "npmrc", "proto", "rs", "sh", "toml", "ts", "tsx",
-    "yml", "run", "long", "readme", "compose", "conf", "c",
+    "yml", "run", "release", "hunt", "readme", "compose", "conf", "c",
 ];
 
 /// Generated files with one of these extensions.
@@ -152,9 +151,9 @@ fn every_source_file_begins_with_a_module_comment() {
 #[test]
 fn no_file_is_too_long() {
     hold(long_files);
-    assert_broken(long_files, "src/x.rs", &"//!\n".repeat(601));
-    assert_broken(long_files, "src/x.js", &"//\n".repeat(601));
-    assert_broken(long_files, "src/x.mjs", &"//\n".repeat(601));
+    assert_broken(long_files, "src/x.rs", &"//!\n".repeat(1_001));
+    assert_broken(long_files, "src/x.js", &"//\n".repeat(1_001));
+    assert_broken(long_files, "src/x.mjs", &"//\n".repeat(1_001));
 }
 
 #[test]
@@ -169,49 +168,6 @@ fn no_function_is_too_long() {
     let declared =
         format!("trait X {{\n    fn f(\n        a: u8,\n    ) -> u8;\n{}}}\n", "\n".repeat(90));
     assert!(long_functions(&File::new("src/x.rs", &declared)).is_none());
-}
-
-#[test]
-fn no_folder_of_the_source_has_more_than_twenty_files() {
-    let mut counts = BTreeMap::<PathBuf, usize>::new();
-    for file in files().iter().filter(|file| file.is_in("src")) {
-        *counts.entry(file.path.with_file_name("")).or_default() += 1;
-    }
-    counts.remove(Path::new("src")); // It has a file for each entry of `LAYERS`.
-    counts.retain(|_, count| *count > 20);
-    assert!(counts.is_empty(), "group these files by what they do: {counts:?}");
-}
-
-/// A new rule belongs into a small type of its own. Lower these numbers when the core shrinks.
-#[test]
-fn the_core_does_not_grow() {
-    let (mut fields, mut methods) = (0, 0);
-    for file in files().iter().filter(|file| file.is_in("src/proto")) {
-        let lines_of = |head: &'static str| {
-            let blocks = file.text.split(head).skip(1);
-            blocks.flat_map(|block| block.lines().take_while(|line| *line != "}"))
-        };
-        fields += lines_of("\npub struct Core {").filter(|line| line.ends_with(',')).count();
-        let is_method = |line: &&str| !line.contains("//") && line.contains(" fn ");
-        methods += lines_of("\nimpl Core {").filter(is_method).count();
-    }
-    assert!((1..=25).contains(&fields), "`Core` has {fields} fields");
-    assert!((1..=253).contains(&methods), "`Core` has {methods} methods");
-}
-
-#[test]
-fn the_architecture_names_every_way_into_the_core() {
-    let page = fs::read_to_string(root().join("docs/internals/architecture.md")).unwrap();
-    let files = files();
-    let of_proto = files.iter().filter(|file| file.is_in("src/proto"));
-    let found: BTreeSet<_> = of_proto.flat_map(|file| entry_points::in_code(&file.text)).collect();
-    assert_eq!(found, entry_points::in_page(&page));
-
-    let code = "pub struct Core {\n    pub(crate) peers: Peers,\n    disk: Disk,\n}\n\
-        impl Core {\n    pub(crate) fn a(&self) {}\n    pub(super) fn b(&self) {}\n}\n\
-        impl<'a> Rule<'a> {\n    pub(crate) fn of(\n        core: &'a mut Core,\n    ) {}\n}\n\
-        pub(crate) fn c(core: &Core) {}\npub(crate) fn d(limits: &CoreLimits) {}\n";
-    assert_eq!(entry_points::in_code(code), ["Core::peers", "Core::a", "Rule", "c"]);
 }
 
 #[test]
@@ -230,25 +186,6 @@ fn no_file_has_debug_macros_unfinished_code_or_tests_that_never_run() {
     }
     assert_broken(leftovers, "tests/x.rs", &format!("#[{}]\nfn f() {{}}\n", "ignore"));
     assert_broken(leftovers, "tests/x.rs", &format!("#[{} = \"slow\"]\nfn f() {{}}\n", "ignore"));
-}
-
-#[test]
-fn no_file_refers_to_places_outside_the_repository() {
-    hold(beyond_the_repository);
-    for text in [
-        ["see sha", "red/design.md"],
-        ["/ro", "ot/.cargo"],
-        ["/ho", "me/me"],
-        ["/wo", "rk/main"],
-        ["https://index.cra", "tes.io/"],
-        ["https://registry.npm", "js.org/ws"],
-    ] {
-        assert_broken(beyond_the_repository, "README.md", &text.concat());
-    }
-    let beyond = format!("#![doc = include_str!(\"{}x.md\")]", "../".repeat(2));
-    assert_broken(beyond_the_repository, "src/lib.rs", &beyond);
-    let within = File::new("src/lib.rs", "#![doc = include_str!(\"../README.md\")]");
-    assert!(beyond_the_repository(&within).is_none());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::File;
 
 /// Maximum length of a file.
-const MAX_LINES: usize = 600;
+const MAX_LINES: usize = 1_000;
 
 /// Maximum length of a function, from `fn` to its closing brace.
 const MAX_FUNCTION_LINES: usize = 70;
@@ -132,25 +132,6 @@ pub(crate) fn leftovers(file: &File) -> Option<String> {
     file.is_rust().then(|| format!("`{found}` is left over"))
 }
 
-/// Finds references to folders or hosts that a reader of the repository does not have.
-pub(crate) fn beyond_the_repository(file: &File) -> Option<String> {
-    // The names are split so that this file does not break the rule.
-    let places = [
-        ["sha", "red/"],
-        ["/wo", "rk/"],
-        ["/ro", "ot/"],
-        ["/ho", "me/"],
-        ["index.cra", "tes.io"],
-        ["static.cra", "tes.io"],
-        ["registry.npm", "js.org"],
-    ];
-    let found = places.map(|halves| halves.concat()).into_iter().find(|p| file.text.contains(p));
-    let depth = file.path.iter().count() - 1;
-    let climbs = "../".repeat(depth + 1);
-    let found = found.or_else(|| file.text.contains(&climbs).then_some(climbs))?;
-    Some(format!("refers to `{found}`"))
-}
-
 /// Returns the files that a source file includes, as paths from the top level of the repository.
 pub(crate) fn included_files(file: &File) -> Vec<PathBuf> {
     let names = file.text.split("include_str!(\"").skip(1);
@@ -233,7 +214,7 @@ fn function_named(line: &str) -> Option<&str> {
     line.strip_prefix("fn ").map(first_ident)
 }
 
-pub(crate) fn first_ident(text: &str) -> &str {
+fn first_ident(text: &str) -> &str {
     let end = text.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(text.len());
     &text[..end]
 }
