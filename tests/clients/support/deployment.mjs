@@ -1,6 +1,7 @@
 // Stands in for Docker, to run the deployment of the example `notifications`. Its driver must run in `isolated.sh`.
 //
-// The proxy reads a shipped file itself. Each node has a network namespace, and the address, the variables and the health check
+// The proxy reads a shipped file, with loopback addresses that lead to the nodes.
+// Each node has a network namespace, and the address, the variables and the health check
 // of `compose.yml`. As in Docker, only a running node has a name and an address.
 
 import assert from "node:assert/strict";
@@ -62,6 +63,10 @@ export function useFailover(kind = "plain") {
 /** If the proxy finds the nodes by name, each start gives a node a new address. */
 const usesNames = () => config === CONFIGS.fast;
 
+/** @type {(text: string) => string} Replaces each address of `compose.yml` by the loopback address that is routed to it. */
+const onLoopback = (text) => text.replaceAll("10.57.0.", "127.57.0.");
+const ROUTE_LOOPBACK = "echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet";
+
 /** Answers DNS queries: those of nginx at Docker's address, and those of the nodes on the bridge. */
 export async function serveNames() {
   for (const address of ["127.0.0.11", BRIDGE]) {
@@ -105,8 +110,10 @@ async function addHost(name) {
   await execute("sh", ["-ec", `
     ip link add ${link} type veth peer name eth0 netns ${holder.pid}
     ip link set ${link} addrgenmode none
-    ip link set ${link} master hosts up`]);
-  await execute("nsenter", [...enter, "sh", "-ec", `ip link set lo up; ip address add ${address}/24 dev eth0; ip link set eth0 up`]);
+    ip link set ${link} master hosts up
+    ${ROUTE_LOOPBACK}
+    ip route replace table local ${onLoopback(address)} via ${address} src ${BRIDGE}`]);
+  await execute("nsenter", [...enter, "sh", "-ec", `ip link set lo up; ip address add ${address}/24 dev eth0; ip link set eth0 up; ${ROUTE_LOOPBACK}`]);
   return { address, enter, remove: () => execute("ip", ["link", "delete", link]) };
 }
 
@@ -152,7 +159,7 @@ export async function startNode(program, name, { args = [], variables = {} } = {
     addresses.delete(name);
     await remove();
   };
-  return { name, address, child, inside, isHealthy, stop };
+  return { name, address, upstream: usesNames() ? address : onLoopback(address), child, inside, isHealthy, stop };
 }
 
 /**
@@ -162,7 +169,8 @@ export async function startNode(program, name, { args = [], variables = {} } = {
  * @param {() => Promise<unknown>} check
  */
 export async function startProxy(program, check = loadPage) {
-  const file = shipped(`examples/notifications/deploy/${config}`);
+  const file = join(home, config);
+  fs.writeFileSync(file, onLoopback(fs.readFileSync(shipped(`examples/notifications/deploy/${config}`), "utf8")));
   const args = config === CONFIGS.haproxy ? ["-W", "-db", "-f", file] : await prepareNginx(file);
   const child = start(program, args, { log: "proxy.log" });
   await eventually("the proxy serves", () => {

@@ -188,7 +188,7 @@ async function removeDuringAFreeze(node) {
   await eventually("the node gets the calls of backends", async () => {
     const logged = logOf("proxy").length;
     await callByCurl("sign-out", { user: "nobody" });
-    return logOf("proxy").slice(logged).includes(`${node.address}:7080`);
+    return logOf("proxy").slice(logged).includes(`${node.upstream}:7080`);
   });
   node.child.kill("SIGSTOP");
   const began = performance.now();
