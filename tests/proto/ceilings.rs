@@ -2,9 +2,6 @@
 
 use std::fmt::Debug;
 
-/// With fewer seeds, chance matters too much. Their ceiling is that of so many.
-const FEWEST_SEEDS: u64 = 30;
-
 /// Fails if an excuse has covered more than its ceiling, which is for 100 seeds. An excuse without one may cover nothing.
 /// `excuse` is the name of a variant, because the count may come from another process.
 pub(crate) fn check(excuse: &str, covered: u64, seeds: u64, ceilings: &[(impl Debug, u64)]) {
@@ -12,7 +9,7 @@ pub(crate) fn check(excuse: &str, covered: u64, seeds: u64, ceilings: &[(impl De
         .iter()
         .find(|(known, _)| format!("{known:?}") == excuse)
         .map_or(0, |(_, most)| *most);
-    let most = (per_hundred * seeds.max(FEWEST_SEEDS)).div_ceil(100);
+    let most = (per_hundred * seeds).div_ceil(100);
     assert!(
         covered <= most,
         "the excuse `{excuse}` covers {covered} in {seeds} seeds, and its ceiling is {most}: find out why it has grown"
