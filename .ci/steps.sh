@@ -1,4 +1,4 @@
-# What `.ci/run` and `.ci/long` share: timed steps, and a summary. A failed step does not stop the others.
+# What `.ci/run`, `.ci/release` and `.ci/hunt` share: timed steps, and a summary. A failed step does not stop the others.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -12,7 +12,24 @@ export CARGO_PROFILE_DEV_DEBUG=0
 began=$SECONDS
 
 logs=$(mktemp -d)
-trap 'rm -rf "$logs"' EXIT
+job=
+trap '[[ -z $job ]] || kill -- "-$job" 2>/dev/null || true; rm -rf "$logs"' EXIT
+
+# Starts a command as the one background job. It ends with this script.
+start_job() {
+    set -m # The job gets its own process group, so that it can be ended as a whole.
+    "$@" </dev/null >"$logs/job" 2>&1 &
+    job=$!
+    set +m
+}
+
+# Waits for the background job, and prints its output.
+finish_job() {
+    renice 0 -g "$job" >/dev/null 2>&1 || true # Only root may. On a busy machine, a job with a low priority starves.
+    wait "$job"
+    job=
+    cat "$logs/job"
+}
 
 # Runs a command under a name, and says how long it took.
 step() {
@@ -28,6 +45,12 @@ step() {
     printf '=== %s: %d s (%d s in all), status %d\n' "$name" $((SECONDS - from)) $((SECONDS - began)) "$status" | tee -a "$logs/times"
 }
 
+stop_if_failed() {
+    [[ -e $logs/failed ]] || return 0
+    [[ -z $job ]] || cat "$logs/job"
+    finish
+}
+
 # Lists the steps with their times, and fails if one of them has.
 finish() {
     printf '\n%s\n' "$(cat "$logs/times")"
@@ -38,7 +61,42 @@ finish() {
     printf '\n=== all is well after %d s\n' $((SECONDS - began))
 }
 
-system() {
+# Exits unless each argument is one of `PARTS`.
+check_parts() {
+    local part
+    for part in "$@"; do
+        [[ " ${PARTS[*]} " == *" $part "* ]] || { echo "there is no part '$part': choose from ${PARTS[*]}" >&2; exit 2; }
+    done
+}
+
+# The released commits, the oldest first.
+RELEASED=(31edf74 b0ac285 784da0be f88091c8 3fd43d68 c314758e f73b5736)
+
+# The tests of `tests/whole` that take `FIRST` and `SEEDS`.
+WHOLE_RUNS=(absences::nothing channels::rights deploys::ready deploys::stops::each keys:: licensed::a_customer
+    nodes_agree pushes::each silence::nodes_that_start transports::every)
+
+# Runs tests of `tests/proto`.
+test_core() {
+    cargo test --no-fail-fast --manifest-path tests/proto/Cargo.toml --target-dir target/proto "$@"
+}
+
+# Runs tests of `tests/whole`, with optimized code.
+test_whole() {
+    cargo test --workspace --all-features --profile full --test whole -- --include-ignored --show-output "$@"
+}
+
+build_optimized() {
+    cargo build --quiet --workspace --all-features --profile full --tests --bins --examples
+    test_core --quiet --no-run
+}
+
+# run_deployment DRIVER EXAMPLE ARGUMENT...: runs an optimized example behind a shipped proxy file, in its own network.
+run_deployment() {
+    bash tests/clients/support/isolated.sh node "tests/clients/drivers/script/$1.mjs" "$PWD/target/full/examples/$2" "${@:3}"
+}
+
+install_software() {
     local wanted=()
     command -v node >/dev/null && command -v npm >/dev/null || wanted+=(nodejs npm)
     command -v chromium >/dev/null || wanted+=(chromium)
@@ -52,6 +110,7 @@ system() {
     # The runtime of the fuzzers is C++.
     command -v c++ >/dev/null || wanted+=(g++)
     install_packages "${wanted[@]}"
+    bash tests/all.sh --install
 }
 
 install_packages() {

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks that the crate and the npm package work outside the checkout. The README's program is built against the
-# packed crate, and the packed npm package chats with it. `bash .ci/long package` runs this.
+# packed crate, and the packed npm package chats with it. `bash .ci/release package` runs this.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

@@ -1,4 +1,4 @@
-//! Goal: the main scenarios of `exosphere.js` hold in Firefox and in Chromium. `.ci/long webkit` runs them in WebKit.
+//! Goal: the main scenarios of `exosphere.js` hold in Firefox and in Chromium. `.ci/hunt webkit` runs them in WebKit.
 //!
 //! Method: see `tests/clients/pages/script/every-browser.mjs`.
 

@@ -18,9 +18,9 @@
 //! | variable | effect |
 //! |---|---|
 //! | `SEED=n` | runs this seed only |
-//! | `RESTARTS=n` | runs this many clusters; 100 by default, and 2,000 in `.ci/long` |
+//! | `RESTARTS=n` | runs this many clusters; 100 by default |
 //! | `FIRST=n` | starts with this seed; 0 by default |
-//! | `STARTS=n` | starts this many nodes in the test of sizes; 500 by default, and 5,000 in `.ci/long` |
+//! | `STARTS=n` | starts this many nodes in the test of sizes; 500 by default |
 //!
 //! Slow growth of tokens or memory shows only after thousands of starts.
 

@@ -12,7 +12,7 @@
 //!
 //! | variable | effect |
 //! |---|---|
-//! | `DEVIATIONS=n` | the most deviations of a schedule; 1 by default, and 2 in `.ci/long` |
+//! | `DEVIATIONS=n` | the most deviations of a schedule; 1 by default |
 //! | `STORY=name` | plays only this story |
 //! | `SCHEDULE=12:crash,30:late` | plays only this schedule, and prints each step. A failure prints its schedule |
 //! | `SHOWN=n` | prints this many failures for each story and rule; 3 by default |

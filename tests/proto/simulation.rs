@@ -6,7 +6,7 @@
 //! | variable | effect |
 //! |---|---|
 //! | `SEED=n` | runs this seed only |
-//! | `SEEDS=n` | runs this many seeds; 100 by default, and 2,000 in `.ci/long` |
+//! | `SEEDS=n` | runs this many seeds; 100 by default |
 //! | `FIRST=n` | starts with this seed; 0 by default |
 //! | `ALL=1` | continues after a failure, and lists all failures |
 //! | `LINES=n` | prints this many steps of a failed run; 40 by default |

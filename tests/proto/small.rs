@@ -10,7 +10,7 @@
 //! each other, for longer than it takes to be taken for dead. Nothing reaches a limit, so nothing may be missing in
 //! the end. `simulation.rs` has more kinds of faults, and checks each step.
 //!
-//! `SMALL=n` runs n clusters: 200 by default, and 2,000 in `.ci/long`. `FIRST=n` starts with this seed, and `SEED=n`
+//! `SMALL=n` runs n clusters: 200 by default. `FIRST=n` starts with this seed, and `SEED=n`
 //! runs only this one.
 
 #[path = "small/cluster.rs"]

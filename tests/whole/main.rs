@@ -11,6 +11,7 @@
 //! | `MACHINES=n` | sets the number of machines |
 //! | `SEEDS=n` | sets the number of seeds; 12 by default |
 //! | `FIRST=n` | sets the first seed; 0 by default |
+//! | `ALL=1` | continues after a failed seed |
 //! | `SHIFT=n` | adds this to every seed, also in the tests that have a fixed one |
 //! | `LARGE=1` | adds the clusters of 20 and 30 machines, which take some minutes |
 //! | `SESSIONS=n` | sets the sessions in the partition test, which then splits once; 2,000 by default |
@@ -241,7 +242,7 @@ fn check_seeds(test: &str, usual: u64, counted: &[&str], ceilings: Ceilings) {
     }
 }
 
-/// Runs this many seeds from `FIRST` on. Returns the totals of their summaries, and the failures.
+/// Runs this many seeds from `FIRST` on, until one fails. Returns the totals of their summaries, and the failures.
 fn for_each_seed(
     seeds: u64,
     run: impl Fn(u64) -> Result<String, String> + Sync,
@@ -252,6 +253,7 @@ fn for_each_seed(
     let run_some = || {
         while let seed = next.fetch_add(1, Ordering::Relaxed)
             && seed < first + seeds
+            && (variable("ALL").is_some() || failed.lock().unwrap().is_empty())
         {
             match run(seed) {
                 Ok(summary) => add(&mut seen.lock().unwrap(), &summary),

@@ -40,7 +40,8 @@ async fn is_ready(node: &Node) -> bool {
 
 #[test]
 fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
-    let usual = 0..variable("SEEDS").unwrap_or(4);
+    let first = variable("FIRST").unwrap_or(0);
+    let usual = first..first + variable("SEEDS").unwrap_or(4);
     for seed in variable("SEED").map_or(usual, |seed| seed..seed + 1) {
         simulate(seed, async |mut dice| {
             let machines = 3 + dice.below(2) as usize;
