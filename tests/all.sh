@@ -3,7 +3,7 @@
 #
 #   bash tests/all.sh               all but the long tests, and then a list of the 20 slowest
 #   bash tests/all.sh FILTER...     the tests whose names contain a filter; takes the options of `cargo nextest run`
-#   bash tests/all.sh --long [...]  the long tests, which `.config/nextest.toml` lists, with optimized code
+#   bash tests/all.sh --long [...]  the tests in modules named `long`, with optimized code
 #   bash tests/all.sh --frozen [...] all but those named `_in_time`, while their processes stop for 2 s in every 10
 #   bash tests/all.sh --install     only installs
 #   bash tests/all.sh --build       only builds the tests

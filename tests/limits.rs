@@ -139,46 +139,50 @@ fn fill(world: &mut World, node: NodeId, sessions: usize) {
     }
 }
 
-#[test]
-#[ignore = "full tier: slow"]
-fn a_cluster_at_its_limits_accepts_a_node_heals_a_partition_and_writes_a_checkpoint() {
-    let sessions = env::var("SESSIONS").map_or(5_000, |sessions| sessions.parse().unwrap());
-    let mut world = World::new(sessions);
-    let first = world.start(1);
-    fill(&mut world, first, sessions);
-    println!("full: {:?}", world.numbers());
-    let messages = world.driver.cores[&first].view().usage().messages;
+mod long {
+    use super::*;
 
-    let second = world.start(2);
-    world.until("a second node has joined", World::agree);
-    let third = world.start(3);
-    world.until("a third node has joined", World::agree);
-    assert_eq!(world.numbers(), [(sessions, messages); 3]);
-    assert!(world.most_at_once <= world.limits.at_once.get(), "{} came", world.most_at_once);
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn a_cluster_at_its_limits_accepts_a_node_heals_a_partition_and_writes_a_checkpoint() {
+        let sessions = env::var("SESSIONS").map_or(5_000, |sessions| sessions.parse().unwrap());
+        let mut world = World::new(sessions);
+        let first = world.start(1);
+        fill(&mut world, first, sessions);
+        println!("full: {:?}", world.numbers());
+        let messages = world.driver.cores[&first].view().usage().messages;
 
-    world.driver.partition(first, second);
-    world.driver.partition(first, third);
-    let is_adopted = |world: &World| {
-        let owned = world.driver.cores[&second].replica().owners().collect::<BTreeSet<_>>();
-        !owned.contains(&first)
-    };
-    world.until("the others have adopted all sessions", is_adopted);
-    let now = world.driver.now;
-    for node in [first, second] {
-        let core = world.driver.core(node);
-        core.publish(&topic(0), Recipients::Everyone, "apart".into(), now).unwrap();
+        let second = world.start(2);
+        world.until("a second node has joined", World::agree);
+        let third = world.start(3);
+        world.until("a third node has joined", World::agree);
+        assert_eq!(world.numbers(), [(sessions, messages); 3]);
+        assert!(world.most_at_once <= world.limits.at_once.get(), "{} came", world.most_at_once);
+
+        world.driver.partition(first, second);
+        world.driver.partition(first, third);
+        let is_adopted = |world: &World| {
+            let owned = world.driver.cores[&second].replica().owners().collect::<BTreeSet<_>>();
+            !owned.contains(&first)
+        };
+        world.until("the others have adopted all sessions", is_adopted);
+        let now = world.driver.now;
+        for node in [first, second] {
+            let core = world.driver.core(node);
+            core.publish(&topic(0), Recipients::Everyone, "apart".into(), now).unwrap();
+        }
+        world.driver.link(first, second);
+        world.driver.link(first, third);
+        world.until("the partition is healed", World::agree);
+        assert_eq!(world.numbers(), [(sessions, messages + 2); 3]);
+
+        let now = world.driver.now;
+        let mut store = Store::default();
+        world.driver.core(first).handle_disk();
+        store.write(world.driver.core(first), now);
+        let mut stored = Core::new(NodeId::from_bits(99), world.limits);
+        store.load(&mut stored, now);
+        assert_eq!(stored.replica().session_count(), sessions);
+        assert_eq!(stored.view().usage().messages, messages + 2);
     }
-    world.driver.link(first, second);
-    world.driver.link(first, third);
-    world.until("the partition is healed", World::agree);
-    assert_eq!(world.numbers(), [(sessions, messages + 2); 3]);
-
-    let now = world.driver.now;
-    let mut store = Store::default();
-    world.driver.core(first).handle_disk();
-    store.write(world.driver.core(first), now);
-    let mut stored = Core::new(NodeId::from_bits(99), world.limits);
-    store.load(&mut stored, now);
-    assert_eq!(stored.replica().session_count(), sessions);
-    assert_eq!(stored.view().usage().messages, messages + 2);
 }

@@ -21,20 +21,6 @@ async fn the_page_of_notifications_signs_in_and_shows_what_its_user_has_missed()
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn the_usual_stack_works_with_next_js_a_compressing_proxy_jest_and_a_lan_address() {
-    drive("usual-stack", "rooms").await;
-}
-
-/// Goal: the manual's component shows an answer exactly, through a reload and a kill of the reader's node behind a plain
-/// nginx. The example's own page learns that a stream was stopped, and that its writer has died.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_page_shows_a_streamed_answer_exactly_through_a_reload_and_a_kill() {
-    drive("answers", "answers").await;
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
 async fn the_page_of_hello_fits_a_phone_and_outlives_its_nodes_in_time() {
     drive("hello", "hello").await;
 }
@@ -65,16 +51,6 @@ async fn notify_through(nginx: &OsStr, failover: &str) {
     let mut command = isolated(&["node", "pages/examples/notifications-deployment.mjs"]);
     command.arg(support::example("notifications")).arg(nginx).args(["--chromium", &chromium]);
     command.args(["--failover", failover]);
-    assert!(command.status().await.unwrap().success());
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn clients_behind_nginx_with_fast_failover_get_past_a_frozen_node_in_time() {
-    let nginx = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX");
-    require_namespaces().await;
-    let mut command = isolated(&["node", "drivers/script/past-a-frozen-node.mjs"]);
-    command.arg(support::example("notifications")).arg(nginx);
     assert!(command.status().await.unwrap().success());
 }
 
@@ -135,4 +111,32 @@ fn haproxy_accepts_its_deployment_file_without_a_warning() {
     command.args(["-c", "-dW", "-f", "haproxy.cfg"]).current_dir(deploy_folder());
     let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn the_usual_stack_works_with_next_js_a_compressing_proxy_jest_and_a_lan_address() {
+        drive("usual-stack", "rooms").await;
+    }
+
+    /// Goal: the manual's component shows an answer exactly, through a reload and a kill of the reader's node behind a plain
+    /// nginx. The example's own page learns that a stream was stopped, and that its writer has died.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn a_page_shows_a_streamed_answer_exactly_through_a_reload_and_a_kill() {
+        drive("answers", "answers").await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn clients_behind_nginx_with_fast_failover_get_past_a_frozen_node_in_time() {
+        let nginx = support::installed("nginx-1.31.1", "nginx", "RECENT_NGINX");
+        require_namespaces().await;
+        let mut command = isolated(&["node", "drivers/script/past-a-frozen-node.mjs"]);
+        command.arg(support::example("notifications")).arg(nginx);
+        assert!(command.status().await.unwrap().success());
+    }
 }

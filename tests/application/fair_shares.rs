@@ -201,12 +201,6 @@ async fn ordinary_users_go_on_while_others_take_all_topics_and_memory() {
     abuse(limits, 2_000, 20).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "full tier: a large load"]
-async fn ordinary_users_go_on_under_the_default_limits_while_others_open_200_000_topics() {
-    abuse(Limits::default(), 200_000, 500).await;
-}
-
 #[tokio::test]
 async fn anonymous_clients_behind_one_connection_have_a_share_for_each_key() {
     let place = Place::new("visitors");
@@ -223,4 +217,14 @@ async fn anonymous_clients_behind_one_connection_have_a_share_for_each_key() {
     tokio::io::AsyncReadExt::read_to_string(&mut proxy, &mut answers).await.unwrap();
     let statuses: Vec<_> = answers.split("HTTP/1.1 ").skip(1).map(|answer| &answer[..3]).collect();
     assert_eq!(statuses, ["200", "200", "429"]);
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "full tier: a large load"]
+    async fn ordinary_users_go_on_under_the_default_limits_while_others_open_200_000_topics() {
+        abuse(Limits::default(), 200_000, 500).await;
+    }
 }

@@ -84,12 +84,6 @@ async fn the_history_of_channels_does_not_travel_between_nodes() {
     load(10).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "full tier: a large load"]
-async fn at_scale_the_history_of_channels_does_not_travel_between_nodes() {
-    load(1_000).await;
-}
-
 #[tokio::test]
 async fn subscriptions_count_towards_the_rates_of_their_topics() {
     let twice = Rate::per_minute(2);
@@ -137,62 +131,72 @@ async fn serve_with_stream(node: &Node) -> SocketAddr {
     http
 }
 
-/// Goal: with default limits, one user makes 10,000 requests for history and streams, and takes none of the answers.
-/// The others lose nothing, and the node grows by at most 100 MiB.
-///
-/// Method: both nodes and the clients share this process, so it grows more than one node does. The user asks 30 times
-/// in each session, and has 1,000 further connections open at a time.
-#[cfg(target_os = "linux")]
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "full tier: a large load"]
-async fn at_scale_a_reader_who_takes_nothing_costs_others_nothing() {
-    let place = Place::new("greedy");
-    let nodes = [site(&place).start().await.unwrap(), site(&place).start().await.unwrap()];
-    meet(nodes.each_ref()).await;
-    for id in 0..20 {
-        fill(&nodes[0], &format!("/room/{id}"), 100, 200).await;
-        for _ in 0..10 {
-            nodes[0].cluster().user(id.to_string()).send("news").await.unwrap();
-        }
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "full tier: a large load"]
+    async fn at_scale_the_history_of_channels_does_not_travel_between_nodes() {
+        load(1_000).await;
     }
-    fill(&nodes[0], "/room/large", 1_000, 500).await;
-    let http = serve_with_stream(&nodes[0]).await;
-    let mut ana = Client::bare(serve(&nodes[1]), "/room/0?user=ana").await;
-    let target = "/room/large?user=eve&X-Atmosphere-Transport=streaming&X-atmo-protocol=true\
-                  &X-Atmosphere-Framework=5.0.45&X-Atmosphere-tracking-id=0";
-    let session = Stream::open(http, target, &[]).await;
-    assert_eq!(session.status, 200);
-    let history = "/room/large?user=eve&X-Exosphere-History=1000&X-Atmosphere-tracking-id=";
-    let targets = [format!("{history}{}", session.id()), "/answer".to_owned()];
-    let (mut pages, mut open) = (Vec::new(), VecDeque::new());
-    let before = memory("VmRSS:");
-    for number in 0..3_334 {
-        if number % 30 == 0 {
-            pages.push(page(http, "eve").await);
-        }
-        pages[number / 30].send(subscription(number + 1, ["large"])).await;
-        for target in &targets {
-            let socket = TcpSocket::new_v4().unwrap();
-            socket.set_recv_buffer_size(4 << 10).unwrap();
-            let mut stream = socket.connect(http).await.unwrap();
-            let request = format!("GET {target} HTTP/1.1\r\nHost: {http}\r\n\r\n");
-            stream.write_all(request.as_bytes()).await.unwrap();
-            within(TIMEOUT, "the answer begins", stream.readable()).await.unwrap();
-            open.push_back(stream);
-        }
-        open.drain(..open.len().saturating_sub(1_000));
-    }
-    let grown = memory("VmHWM:") - before;
-    println!("the process has grown by {grown} MiB");
-    ana.send("still here").await;
-    assert_eq!(ana.text().await, "still here");
-    for node in &nodes {
+
+    /// Goal: with default limits, one user makes 10,000 requests for history and streams, and takes none of the answers.
+    /// The others lose nothing, and the node grows by at most 100 MiB.
+    ///
+    /// Method: both nodes and the clients share this process, so it grows more than one node does. The user asks 30 times
+    /// in each session, and has 1,000 further connections open at a time.
+    #[cfg(target_os = "linux")]
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "full tier: a large load"]
+    async fn at_scale_a_reader_who_takes_nothing_costs_others_nothing() {
+        let place = Place::new("greedy");
+        let nodes = [site(&place).start().await.unwrap(), site(&place).start().await.unwrap()];
+        meet(nodes.each_ref()).await;
         for id in 0..20 {
-            let inbox = node.cluster().user(id.to_string()).topic().clone();
-            let topics = [node.topic(&format!("/room/{id}")).unwrap(), inbox];
-            assert_eq!(topics.map(|topic| topic.history(None, 100).messages.len()), [100, 10]);
+            fill(&nodes[0], &format!("/room/{id}"), 100, 200).await;
+            for _ in 0..10 {
+                nodes[0].cluster().user(id.to_string()).send("news").await.unwrap();
+            }
         }
-        assert!(node.cluster().stream("answer").unwrap().read().await.is_some());
+        fill(&nodes[0], "/room/large", 1_000, 500).await;
+        let http = serve_with_stream(&nodes[0]).await;
+        let mut ana = Client::bare(serve(&nodes[1]), "/room/0?user=ana").await;
+        let target = "/room/large?user=eve&X-Atmosphere-Transport=streaming&X-atmo-protocol=true\
+                      &X-Atmosphere-Framework=5.0.45&X-Atmosphere-tracking-id=0";
+        let session = Stream::open(http, target, &[]).await;
+        assert_eq!(session.status, 200);
+        let history = "/room/large?user=eve&X-Exosphere-History=1000&X-Atmosphere-tracking-id=";
+        let targets = [format!("{history}{}", session.id()), "/answer".to_owned()];
+        let (mut pages, mut open) = (Vec::new(), VecDeque::new());
+        let before = memory("VmRSS:");
+        for number in 0..3_334 {
+            if number % 30 == 0 {
+                pages.push(page(http, "eve").await);
+            }
+            pages[number / 30].send(subscription(number + 1, ["large"])).await;
+            for target in &targets {
+                let socket = TcpSocket::new_v4().unwrap();
+                socket.set_recv_buffer_size(4 << 10).unwrap();
+                let mut stream = socket.connect(http).await.unwrap();
+                let request = format!("GET {target} HTTP/1.1\r\nHost: {http}\r\n\r\n");
+                stream.write_all(request.as_bytes()).await.unwrap();
+                within(TIMEOUT, "the answer begins", stream.readable()).await.unwrap();
+                open.push_back(stream);
+            }
+            open.drain(..open.len().saturating_sub(1_000));
+        }
+        let grown = memory("VmHWM:") - before;
+        println!("the process has grown by {grown} MiB");
+        ana.send("still here").await;
+        assert_eq!(ana.text().await, "still here");
+        for node in &nodes {
+            for id in 0..20 {
+                let inbox = node.cluster().user(id.to_string()).topic().clone();
+                let topics = [node.topic(&format!("/room/{id}")).unwrap(), inbox];
+                assert_eq!(topics.map(|topic| topic.history(None, 100).messages.len()), [100, 10]);
+            }
+            assert!(node.cluster().stream("answer").unwrap().read().await.is_some());
+        }
+        assert!(grown <= 100, "{grown} MiB");
     }
-    assert!(grown <= 100, "{grown} MiB");
 }

@@ -264,22 +264,6 @@ fn run(seed: u64) -> Vec<Vec<String>> {
 }
 
 #[test]
-#[ignore = "full tier: slow"]
-fn a_run_repeats_exactly_from_its_seed() {
-    let runs: Vec<_> = (0..20).map(run).collect();
-    for (seed, before) in runs.iter().enumerate() {
-        assert!(run(seed as u64) == *before, "seed {seed}");
-        for texts in before {
-            let mut sorted = texts.clone();
-            sorted.sort_unstable();
-            sorted.dedup();
-            assert_eq!((texts.len(), sorted.len()), (80, 80), "seed {seed}: each came once");
-        }
-    }
-    assert!(runs.iter().any(|other| *other != runs[0]), "all seeds gave the same run");
-}
-
-#[test]
 fn a_handler_knows_the_principal_of_a_client_on_every_node() {
     let who = || {
         async |session: Session, _: Message| -> Result<(), Close> {
@@ -517,4 +501,24 @@ fn a_room_beyond_the_limit_of_topics_is_not_reported_as_joined() {
     let texts = texts(&ada);
     assert!(texts.iter().any(|text| text.contains("r63")), "{texts:?}");
     assert!(texts.iter().all(|text| !text.contains("r64") || text.contains("error")), "{texts:?}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn a_run_repeats_exactly_from_its_seed() {
+        let runs: Vec<_> = (0..20).map(run).collect();
+        for (seed, before) in runs.iter().enumerate() {
+            assert!(run(seed as u64) == *before, "seed {seed}");
+            for texts in before {
+                let mut sorted = texts.clone();
+                sorted.sort_unstable();
+                sorted.dedup();
+                assert_eq!((texts.len(), sorted.len()), (80, 80), "seed {seed}: each came once");
+            }
+        }
+        assert!(runs.iter().any(|other| *other != runs[0]), "all seeds gave the same run");
+    }
 }

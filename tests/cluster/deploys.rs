@@ -112,69 +112,74 @@ impl Source {
     }
 }
 
-#[tokio::test]
-#[ignore = "full tier: restarts nodes 100 times"]
-async fn a_hundred_rolling_restarts_leave_no_trace() {
-    if let Some(role) = Role::of_this_process() {
-        return application(role).await;
-    }
-    let place = Place::new("deploys");
-    let orders = place.dir().join("orders");
-    File::create(&orders).unwrap();
-    let start = |at: usize| {
-        Program::start(
-            "a_hundred_rolling_restarts",
-            &place,
-            place.dir().join(at.to_string()).to_str().unwrap(),
-        )
-    };
-    let mut nodes = [0, 1, 2].map(start);
-    let first = join(&mut nodes).await[0];
-    let mut stream = Stream::open(first, "/chat", &["Accept: text/event-stream"]).await;
-    let mut source = Source { id: String::new(), read: BTreeSet::new() };
-    nodes[0].ask("publish 0").await;
-    source.read_from(&mut stream, 1).await;
-    drop(stream);
-    let (mut sleeper, mut count) = (source.clone(), 1);
-
-    for round in 0..rounds(100) {
-        let at = round % 3;
-        if round % 10 != 9 {
-            nodes[at].ask("leave").await;
-        }
-        nodes[at].kill().await;
-        nodes[(at + 1) % 3].ask(&format!("publish {count}")).await;
-        nodes[at] = start(at);
-        let addresses = join(&mut nodes).await;
-        for (node, number) in nodes.iter_mut().zip(count + 1..) {
-            node.ask(&format!("publish {number}")).await;
-        }
-        count += 4;
-        source.read(addresses[at], count).await;
-    }
-
-    let all: Vec<_> = (0..count).map(|number| number.to_string()).collect();
-    for (http, node) in join(&mut nodes).await.into_iter().zip(&mut nodes) {
-        within(TIMEOUT, "the dead nodes are forgotten", async {
-            while node.ask("origins").await != "3" {
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        })
-        .await;
-        assert_eq!(node.ask("history").await, all.join(" "));
-        assert_eq!(Client::bare(http, "/price").await.text().await, all[count - 1]);
-    }
-    sleeper.read(join(&mut nodes).await[1], count).await;
-    let handled =
-        || fs::read_to_string(&orders).unwrap().lines().map(str::to_owned).collect::<BTreeSet<_>>();
-    until("all orders are handled", || handled().len() >= count).await;
-    assert_eq!(handled(), BTreeSet::from_iter(all));
-}
-
 async fn join(nodes: &mut [Program]) -> Vec<SocketAddr> {
     let mut addresses = Vec::new();
     for node in nodes {
         addresses.push(node.ask("join").await.parse().unwrap());
     }
     addresses
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "full tier: restarts nodes 100 times"]
+    async fn a_hundred_rolling_restarts_leave_no_trace() {
+        if let Some(role) = Role::of_this_process() {
+            return application(role).await;
+        }
+        let place = Place::new("deploys");
+        let orders = place.dir().join("orders");
+        File::create(&orders).unwrap();
+        let start = |at: usize| {
+            Program::start(
+                "a_hundred_rolling_restarts",
+                &place,
+                place.dir().join(at.to_string()).to_str().unwrap(),
+            )
+        };
+        let mut nodes = [0, 1, 2].map(start);
+        let first = join(&mut nodes).await[0];
+        let mut stream = Stream::open(first, "/chat", &["Accept: text/event-stream"]).await;
+        let mut source = Source { id: String::new(), read: BTreeSet::new() };
+        nodes[0].ask("publish 0").await;
+        source.read_from(&mut stream, 1).await;
+        drop(stream);
+        let (mut sleeper, mut count) = (source.clone(), 1);
+
+        for round in 0..rounds(100) {
+            let at = round % 3;
+            if round % 10 != 9 {
+                nodes[at].ask("leave").await;
+            }
+            nodes[at].kill().await;
+            nodes[(at + 1) % 3].ask(&format!("publish {count}")).await;
+            nodes[at] = start(at);
+            let addresses = join(&mut nodes).await;
+            for (node, number) in nodes.iter_mut().zip(count + 1..) {
+                node.ask(&format!("publish {number}")).await;
+            }
+            count += 4;
+            source.read(addresses[at], count).await;
+        }
+
+        let all: Vec<_> = (0..count).map(|number| number.to_string()).collect();
+        for (http, node) in join(&mut nodes).await.into_iter().zip(&mut nodes) {
+            within(TIMEOUT, "the dead nodes are forgotten", async {
+                while node.ask("origins").await != "3" {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            })
+            .await;
+            assert_eq!(node.ask("history").await, all.join(" "));
+            assert_eq!(Client::bare(http, "/price").await.text().await, all[count - 1]);
+        }
+        sleeper.read(join(&mut nodes).await[1], count).await;
+        let handled = || {
+            fs::read_to_string(&orders).unwrap().lines().map(str::to_owned).collect::<BTreeSet<_>>()
+        };
+        until("all orders are handled", || handled().len() >= count).await;
+        assert_eq!(handled(), BTreeSet::from_iter(all));
+    }
 }

@@ -54,14 +54,18 @@ async fn bytes_for_each_further_node(count: usize) -> f64 {
     (busy - before - idle) / f64::from(MESSAGES) / (count - 1) as f64
 }
 
-/// If each node acknowledged each message to all others, the cost per node would more than double at ten.
-///
-/// It runs alone and optimized, because messages share an acknowledgement only if they follow each other quickly.
-#[tokio::test]
-#[ignore = "full tier: asserts a time"]
-async fn traffic_per_message_grows_linearly_with_real_nodes_at_scale_in_time() {
-    let of_three = bytes_for_each_further_node(3).await;
-    let of_ten = bytes_for_each_further_node(10).await;
-    println!("bytes for each further node: {of_three:.0} of three, {of_ten:.0} of ten");
-    assert!(of_three > 128.0 && of_ten < 1.6 * of_three, "{of_three} and {of_ten}");
+mod long {
+    use super::*;
+
+    /// If each node acknowledged each message to all others, the cost per node would more than double at ten.
+    ///
+    /// It runs alone and optimized, because messages share an acknowledgement only if they follow each other quickly.
+    #[tokio::test]
+    #[ignore = "full tier: asserts a time"]
+    async fn traffic_per_message_grows_linearly_with_real_nodes_at_scale_in_time() {
+        let of_three = bytes_for_each_further_node(3).await;
+        let of_ten = bytes_for_each_further_node(10).await;
+        println!("bytes for each further node: {of_three:.0} of three, {of_ten:.0} of ten");
+        assert!(of_three > 128.0 && of_ten < 1.6 * of_three, "{of_three} and {of_ten}");
+    }
 }

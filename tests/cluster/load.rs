@@ -61,33 +61,37 @@ async fn a_node_ends_with_its_runtime() {
     sees(&node, 1).await;
 }
 
-#[tokio::test]
-#[ignore = "full tier: overloads a node for seconds"]
-async fn an_overloaded_node_warns_loses_nothing_and_recovers() {
-    let is_heavy = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true));
-    let heavy = is_heavy.clone();
-    let handler = move |session: Session, message: Message| {
-        if heavy.load(std::sync::atomic::Ordering::Relaxed) {
-            thread::sleep(Duration::from_millis(350));
-        }
-        async move {
-            session.topic().publish(message).await?;
-            Ok::<_, Close>(())
-        }
-    };
-    let node = Place::new("overload").node().route("/a", handler).start().await.unwrap();
-    let mut client = Client::bare(serve(&node), "/a").await;
-    let is_overloaded = async |node: &Node| {
-        node.cluster_report().await.warnings.iter().any(|warning| warning.kind == "overload")
-    };
-    for expected in [true, false] {
-        is_heavy.store(expected, std::sync::atomic::Ordering::Relaxed);
-        within(Duration::from_secs(60), "the warning changes", async {
-            while is_overloaded(&node).await != expected {
-                client.send("m").await;
-                assert_eq!(client.text().await, "m");
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "full tier: overloads a node for seconds"]
+    async fn an_overloaded_node_warns_loses_nothing_and_recovers() {
+        let is_heavy = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true));
+        let heavy = is_heavy.clone();
+        let handler = move |session: Session, message: Message| {
+            if heavy.load(std::sync::atomic::Ordering::Relaxed) {
+                thread::sleep(Duration::from_millis(350));
             }
-        })
-        .await;
+            async move {
+                session.topic().publish(message).await?;
+                Ok::<_, Close>(())
+            }
+        };
+        let node = Place::new("overload").node().route("/a", handler).start().await.unwrap();
+        let mut client = Client::bare(serve(&node), "/a").await;
+        let is_overloaded = async |node: &Node| {
+            node.cluster_report().await.warnings.iter().any(|warning| warning.kind == "overload")
+        };
+        for expected in [true, false] {
+            is_heavy.store(expected, std::sync::atomic::Ordering::Relaxed);
+            within(Duration::from_secs(60), "the warning changes", async {
+                while is_overloaded(&node).await != expected {
+                    client.send("m").await;
+                    assert_eq!(client.text().await, "m");
+                }
+            })
+            .await;
+        }
     }
 }

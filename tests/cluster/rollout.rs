@@ -188,56 +188,60 @@ async fn connect(ready: &Arc<Mutex<Vec<SocketAddr>>>) -> Client {
     Client::builder(["ws://127.0.0.1:1/live"]).dial_with(dial).connect().await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: moves 100 MB five times"]
-async fn a_rollout_over_slow_links_loses_nothing_at_scale() {
-    if let Some(role) = Role::of_this_process() {
-        return application(role).await;
-    }
-    let place = Place::new("rollout");
-    let mut pods = vec![start(&place, "").await];
-    pods[0].program.ask("fill").await;
-    for _ in 0..2 {
-        pods.push(start(&place, &pods[0].addr).await);
-    }
-    let ready = Arc::new(Mutex::new(pods.iter().map(|pod| pod.http).collect()));
-    let mut clients = Vec::new();
-    for _ in 0..6 {
-        clients.push(connect(&ready).await);
-    }
-    for round in 0..3 {
-        pods.push(start(&place, &pods[2].addr).await);
-        let mut old = pods.remove(0);
-        *ready.lock().unwrap() = pods.iter().map(|pod| pod.http).collect();
-        old.program.ask(&format!("write {round}")).await;
-        old.program.signal(Signal::TERM);
-        let talk = async {
-            for number in 0..30 {
-                clients[number % 6].push(format!("{round} {number}")).await.unwrap();
-            }
-        };
-        within(Duration::from_secs(30), "the node ends", async {
-            tokio::join!(old.program.ended(), talk)
-        })
-        .await;
-        for client in &mut clients {
-            let mut heard = BTreeSet::new();
-            while heard.len() < 30 {
-                match within(TIMEOUT, "all messages arrive", client.next()).await.unwrap() {
-                    Event::Message(got) => {
-                        assert!(heard.insert(got.message.as_text().unwrap().to_owned()))
-                    }
-                    event => assert!(
-                        !matches!(event, Event::Gap { .. } | Event::Expired { .. }),
-                        "{event:?}"
-                    ),
-                }
-            }
-            client.done();
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "full tier: moves 100 MB five times"]
+    async fn a_rollout_over_slow_links_loses_nothing_at_scale() {
+        if let Some(role) = Role::of_this_process() {
+            return application(role).await;
         }
-        assert_eq!(pods[2].program.ask(&format!("read {round}")).await, "xxxxxxxx true");
-    }
-    for pod in &mut pods {
-        assert_eq!(pod.program.ask("count").await, (10 * TOPICS).to_string());
+        let place = Place::new("rollout");
+        let mut pods = vec![start(&place, "").await];
+        pods[0].program.ask("fill").await;
+        for _ in 0..2 {
+            pods.push(start(&place, &pods[0].addr).await);
+        }
+        let ready = Arc::new(Mutex::new(pods.iter().map(|pod| pod.http).collect()));
+        let mut clients = Vec::new();
+        for _ in 0..6 {
+            clients.push(connect(&ready).await);
+        }
+        for round in 0..3 {
+            pods.push(start(&place, &pods[2].addr).await);
+            let mut old = pods.remove(0);
+            *ready.lock().unwrap() = pods.iter().map(|pod| pod.http).collect();
+            old.program.ask(&format!("write {round}")).await;
+            old.program.signal(Signal::TERM);
+            let talk = async {
+                for number in 0..30 {
+                    clients[number % 6].push(format!("{round} {number}")).await.unwrap();
+                }
+            };
+            within(Duration::from_secs(30), "the node ends", async {
+                tokio::join!(old.program.ended(), talk)
+            })
+            .await;
+            for client in &mut clients {
+                let mut heard = BTreeSet::new();
+                while heard.len() < 30 {
+                    match within(TIMEOUT, "all messages arrive", client.next()).await.unwrap() {
+                        Event::Message(got) => {
+                            assert!(heard.insert(got.message.as_text().unwrap().to_owned()))
+                        }
+                        event => assert!(
+                            !matches!(event, Event::Gap { .. } | Event::Expired { .. }),
+                            "{event:?}"
+                        ),
+                    }
+                }
+                client.done();
+            }
+            assert_eq!(pods[2].program.ask(&format!("read {round}")).await, "xxxxxxxx true");
+        }
+        for pod in &mut pods {
+            assert_eq!(pod.program.ask("count").await, (10 * TOPICS).to_string());
+        }
     }
 }

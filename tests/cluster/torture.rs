@@ -12,31 +12,35 @@ fn torture(args: &[&str]) {
     assert!(status.success(), "{status}");
 }
 
-#[test]
-#[ignore = "full tier: slow"]
-fn nothing_is_lost_repeated_or_disordered_when_nodes_are_killed_and_stopped() {
-    torture(&["--rounds", "6", "--fault", "kill"]);
-    torture(&["--rounds", "1", "--fault", "stop"]);
-}
+mod long {
+    use super::*;
 
-/// Method: a rolling restart, in which each node is told to end, one after the other, twice.
-#[test]
-#[ignore = "full tier: slow"]
-fn nothing_is_lost_repeated_or_disordered_when_nodes_drain() {
-    torture(&["--rounds", "6", "--fault", "drain"]);
-}
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn nothing_is_lost_repeated_or_disordered_when_nodes_are_killed_and_stopped() {
+        torture(&["--rounds", "6", "--fault", "kill"]);
+        torture(&["--rounds", "1", "--fault", "stop"]);
+    }
 
-#[test]
-#[ignore = "full tier: slow"]
-fn nothing_is_lost_repeated_or_disordered_when_all_nodes_are_killed_at_once() {
-    torture(&["--rounds", "2", "--fault", "all"]);
-}
+    /// Method: a rolling restart, in which each node is told to end, one after the other, twice.
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn nothing_is_lost_repeated_or_disordered_when_nodes_drain() {
+        torture(&["--rounds", "6", "--fault", "drain"]);
+    }
 
-/// Method: in one round, the others cannot hear a node. In another, it is cut off in both
-/// directions. In a third, it cannot hear the others. Each lasts about four seconds, long enough for
-/// the node to be taken for dead.
-#[test]
-#[ignore = "full tier: slow"]
-fn nothing_is_lost_or_repeated_when_nodes_are_partitioned() {
-    torture(&["--rounds", "3", "--fault", "partition", "--seed", "583"]);
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn nothing_is_lost_repeated_or_disordered_when_all_nodes_are_killed_at_once() {
+        torture(&["--rounds", "2", "--fault", "all"]);
+    }
+
+    /// Method: in one round, the others cannot hear a node. In another, it is cut off in both
+    /// directions. In a third, it cannot hear the others. Each lasts about four seconds, long enough for
+    /// the node to be taken for dead.
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn nothing_is_lost_or_repeated_when_nodes_are_partitioned() {
+        torture(&["--rounds", "3", "--fault", "partition", "--seed", "583"]);
+    }
 }

@@ -37,29 +37,33 @@ async fn people_share_a_board_on_the_embedded_database() {
     drive_board("embedded", &["--shots", shots]).await;
 }
 
-/// Goal: with no proxy and no setting, a page goes on within 3 s of its node's death, and still gets new tokens.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_page_outlives_its_nodes_on_the_embedded_database_in_time() {
-    drive_board("twice", &[]).await;
-}
+mod long {
+    use super::*;
 
-/// Goal: a page gets past a node that hangs within 15 s, and outlives a restart of its only node. Each card that was
-/// added meanwhile is stored once.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_page_outlives_a_hang_and_a_restart_on_the_embedded_database_in_time() {
-    drive_board("outages", &[]).await;
-}
+    /// Goal: with no proxy and no setting, a page goes on within 3 s of its node's death, and still gets new tokens.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn a_page_outlives_its_nodes_on_the_embedded_database_in_time() {
+        drive_board("twice", &[]).await;
+    }
 
-/// Goal: each move is stored once, and four pages end with the database's board.
-///
-/// Method: each of `ROUNDS` rounds has 100 moves, and kills one of three nodes behind nginx. In the last round and
-/// in every third before it, the node dies between its commit and its publish.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn four_pages_equal_the_database_after_moving_the_same_cards_through_kills() {
-    let database = Postgres::start().await;
-    let options = ["--database", &database.url(), "--rounds", &support::rounds(2).to_string()];
-    drive_board("kills", &options).await;
+    /// Goal: a page gets past a node that hangs within 15 s, and outlives a restart of its only node. Each card that was
+    /// added meanwhile is stored once.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn a_page_outlives_a_hang_and_a_restart_on_the_embedded_database_in_time() {
+        drive_board("outages", &[]).await;
+    }
+
+    /// Goal: each move is stored once, and four pages end with the database's board.
+    ///
+    /// Method: each of `ROUNDS` rounds has 100 moves, and kills one of three nodes behind nginx. In the last round and
+    /// in every third before it, the node dies between its commit and its publish.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn four_pages_equal_the_database_after_moving_the_same_cards_through_kills() {
+        let database = Postgres::start().await;
+        let options = ["--database", &database.url(), "--rounds", &support::rounds(2).to_string()];
+        drive_board("kills", &options).await;
+    }
 }

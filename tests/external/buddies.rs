@@ -195,33 +195,6 @@ async fn disturb(
     }
 }
 
-/// Goal: four browser windows show each message once and correct unread counts, whichever process dies.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
-    let chromium = chromium();
-    let mut database = Postgres::start().await;
-    let place = Place::new("buddies-windows");
-    let mut nodes = three(&place, &database.url(), &[]).await;
-    let mut driver = node_js(&["pages/examples/buddies-kills.mjs", "--chromium", &chromium]);
-    driver.args(nodes.iter().map(|node| node.url("")));
-    let mut driver = driver.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines();
-    let mut orders = driver.stdin.take().unwrap();
-    let mut next = async || lines.next_line().await.unwrap().expect("the driver reports");
-    let grows = async || {
-        orders.write_all(b"talk\n").await.unwrap();
-        assert_eq!(next().await, "talking");
-    };
-    disturb(&place, &mut nodes, &mut database, grows).await;
-    drop(orders);
-    let result: Value = serde_json::from_str(&next().await).unwrap();
-    let count = "SELECT count(*), count(DISTINCT text) FROM buddies.messages";
-    let row = database.answers().await.query_one(count, &[]).await.unwrap();
-    println!("{result}");
-    assert_eq!([result["said"].as_i64(); 2], [row.get(0), row.get(1)], "{result}");
-}
-
 /// Goal: each message is stored once and reaches every window, whichever process dies.
 ///
 /// Method: people talk in two conversations, over three nodes. Meanwhile they are [disturbed](disturb).
@@ -395,27 +368,6 @@ async fn one_node_keeps_its_messages_in_a_file() {
     assert_eq!(window.conversations().await["#lobby"], (1, 1));
 }
 
-/// Goal: users can sign in, talk, see unread counts and refused messages, and scroll back, in several windows
-/// and over several transports.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn three_browser_windows_show_consistent_messages_and_unread_counts() {
-    let chromium = chromium();
-    let place = Place::new("buddies-page");
-    let node = Chat::start_program(program("buddies"), &place, &["--http", "127.0.0.1:0"]).await;
-    let shots = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("buddies");
-    let arguments = [
-        "pages/examples/buddies.mjs",
-        &node.url(""),
-        shots.to_str().unwrap(),
-        "--chromium",
-        &chromium,
-    ];
-    let output = node_js(&arguments).output().await.unwrap();
-    let [said, why] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    assert!(output.status.success(), "{said}{why}");
-}
-
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn bad_options_and_a_missing_database_are_explained() {
@@ -461,5 +413,58 @@ async fn errors_of_tls_to_the_database_say_what_to_set() {
         let output = support::within(support::TIMEOUT, "it ends", process.output()).await.unwrap();
         let why = String::from_utf8_lossy(&output.stderr);
         assert!(why.contains(advice), "{query}: {why}");
+    }
+}
+
+mod long {
+    use super::*;
+
+    /// Goal: four browser windows show each message once and correct unread counts, whichever process dies.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn four_windows_of_the_page_survive_dying_nodes_and_database_restarts() {
+        let chromium = chromium();
+        let mut database = Postgres::start().await;
+        let place = Place::new("buddies-windows");
+        let mut nodes = three(&place, &database.url(), &[]).await;
+        let mut driver = node_js(&["pages/examples/buddies-kills.mjs", "--chromium", &chromium]);
+        driver.args(nodes.iter().map(|node| node.url("")));
+        let mut driver = driver.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(driver.stdout.take().unwrap()).lines();
+        let mut orders = driver.stdin.take().unwrap();
+        let mut next = async || lines.next_line().await.unwrap().expect("the driver reports");
+        let grows = async || {
+            orders.write_all(b"talk\n").await.unwrap();
+            assert_eq!(next().await, "talking");
+        };
+        disturb(&place, &mut nodes, &mut database, grows).await;
+        drop(orders);
+        let result: Value = serde_json::from_str(&next().await).unwrap();
+        let count = "SELECT count(*), count(DISTINCT text) FROM buddies.messages";
+        let row = database.answers().await.query_one(count, &[]).await.unwrap();
+        println!("{result}");
+        assert_eq!([result["said"].as_i64(); 2], [row.get(0), row.get(1)], "{result}");
+    }
+
+    /// Goal: users can sign in, talk, see unread counts and refused messages, and scroll back, in several windows
+    /// and over several transports.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn three_browser_windows_show_consistent_messages_and_unread_counts() {
+        let chromium = chromium();
+        let place = Place::new("buddies-page");
+        let node =
+            Chat::start_program(program("buddies"), &place, &["--http", "127.0.0.1:0"]).await;
+        let shots = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("buddies");
+        let arguments = [
+            "pages/examples/buddies.mjs",
+            &node.url(""),
+            shots.to_str().unwrap(),
+            "--chromium",
+            &chromium,
+        ];
+        let output = node_js(&arguments).output().await.unwrap();
+        let [said, why] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+        assert!(output.status.success(), "{said}{why}");
     }
 }

@@ -42,24 +42,28 @@ async fn react_never_renders_the_data_of_one_user_for_the_next() {
     drive(&["pages/script/react-users.mjs", "--chromium", &chromium]).await;
 }
 
-/// Goal: with each set-up of `docs/sign-in.md`, a page moves to a node on another host. With a wrong one, it gets an error.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_page_fails_over_to_another_host_or_hears_why_not_in_time() {
-    let chromium = support::chromium();
-    drive(&["pages/script/two-hosts.mjs", "--chromium", &chromium]).await;
-}
+mod long {
+    use super::*;
 
-/// Goal: a React page with 20 channels on one connection gets each message once, and in its publisher's order,
-/// through kills of the nodes behind nginx and an expired session. `ROUNDS=20` sets the number of kills.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_react_page_with_twenty_channels_behind_nginx_loses_nothing() {
-    support::require_program("nginx");
-    let chromium = support::chromium();
-    let rounds = support::rounds(2).to_string();
-    for transport in ["websocket", "long-polling"] {
-        drive(&["pages/script/many-channels.mjs", transport, &rounds, "--chromium", &chromium])
-            .await;
+    /// Goal: with each set-up of `docs/sign-in.md`, a page moves to a node on another host. With a wrong one, it gets an error.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn a_page_fails_over_to_another_host_or_hears_why_not_in_time() {
+        let chromium = support::chromium();
+        drive(&["pages/script/two-hosts.mjs", "--chromium", &chromium]).await;
+    }
+
+    /// Goal: a React page with 20 channels on one connection gets each message once, and in its publisher's order,
+    /// through kills of the nodes behind nginx and an expired session. `ROUNDS=20` sets the number of kills.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn a_react_page_with_twenty_channels_behind_nginx_loses_nothing() {
+        support::require_program("nginx");
+        let chromium = support::chromium();
+        let rounds = support::rounds(2).to_string();
+        for transport in ["websocket", "long-polling"] {
+            drive(&["pages/script/many-channels.mjs", transport, &rounds, "--chromium", &chromium])
+                .await;
+        }
     }
 }

@@ -17,8 +17,12 @@ async fn both_clients_pass_each_row_alone_and_in_sequences() {
     run("steps,starts,sequences").await;
 }
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn both_clients_survive_slow_lines_and_leave_dead_nodes_in_time() {
-    run("lines,clusters").await;
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn both_clients_survive_slow_lines_and_leave_dead_nodes_in_time() {
+        run("lines,clusters").await;
+    }
 }

@@ -43,13 +43,18 @@ async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_se
     run("pages/script/page-lifecycle.mjs", &[&a.url(""), "--chromium", &chromium]).await;
 }
 
-/// Goal: a browser's six connections to a host are enough for many tabs.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn eight_tabs_without_websockets_get_every_message_and_push_without_delay_in_time() {
-    let chromium = support::chromium();
-    let [a, _b] = two("tabs").await;
-    for by in ["sse", "long-polling"] {
-        run("pages/script/many-tabs.mjs", &[&a.url(""), "--by", by, "--chromium", &chromium]).await;
+mod long {
+    use super::*;
+
+    /// Goal: a browser's six connections to a host are enough for many tabs.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn eight_tabs_without_websockets_get_every_message_and_push_without_delay_in_time() {
+        let chromium = support::chromium();
+        let [a, _b] = two("tabs").await;
+        for by in ["sse", "long-polling"] {
+            run("pages/script/many-tabs.mjs", &[&a.url(""), "--by", by, "--chromium", &chromium])
+                .await;
+        }
     }
 }

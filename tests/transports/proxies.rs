@@ -276,32 +276,8 @@ async fn transports_work_through(kind: Kind) {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn every_transport_except_websockets_works_through_default_nginx() {
-    transports_work_through(Kind::Nginx).await;
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
 async fn every_transport_works_through_nginx_that_forwards_upgrades() {
     transports_work_through(Kind::NginxWithUpgrades).await;
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn every_transport_works_through_haproxy() {
-    transports_work_through(Kind::Haproxy).await;
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn every_transport_except_websockets_works_through_apache() {
-    transports_work_through(Kind::Apache).await;
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn every_transport_except_websockets_works_through_nginx_that_reuses_connections() {
-    transports_work_through(Kind::NginxWithReuse).await;
 }
 
 /// The number of clients of each kind while a node drains.
@@ -426,99 +402,130 @@ async fn clients_lose_nothing_when_a_node_behind_nginx_leaves() {
     a_node_leaves_behind(Kind::Nginx).await;
 }
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn clients_lose_nothing_when_a_node_behind_nginx_with_reused_connections_leaves() {
-    a_node_leaves_behind(Kind::NginxWithReuse).await;
-}
+mod long {
+    use super::*;
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn clients_lose_nothing_when_a_node_behind_haproxy_leaves() {
-    a_node_leaves_behind(Kind::Haproxy).await;
-}
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn every_transport_except_websockets_works_through_default_nginx() {
+        transports_work_through(Kind::Nginx).await;
+    }
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn clients_lose_nothing_when_a_node_behind_apache_leaves() {
-    a_node_leaves_behind(Kind::Apache).await;
-}
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn every_transport_works_through_haproxy() {
+        transports_work_through(Kind::Haproxy).await;
+    }
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn stock_clients_fall_back_to_a_transport_that_works() {
-    for kind in ALL {
-        let proxy = Proxy::start(kind).await;
-        for (generation, transport, fallback) in [
-            ("5", "websocket", "long-polling"),
-            ("5", "websocket", "sse"),
-            ("5", "streaming", "long-polling"),
-            ("3", "websocket", "long-polling"),
-            ("2", "websocket", "long-polling"),
-        ] {
-            let url = format!("http://{}/chat/{generation}-{transport}-{fallback}", proxy.http);
-            let args = ["drivers/atmosphere/fallback.mjs", generation, &url, transport, fallback];
-            let output = support::node_js(&args).output().await.unwrap();
-            let why = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{kind:?}, {args:?}: {why}");
-            let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-            let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
-            println!("{kind:?}: {generation} over {transport} or {fallback} after {opened:?}");
-            assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn every_transport_except_websockets_works_through_apache() {
+        transports_work_through(Kind::Apache).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn every_transport_except_websockets_works_through_nginx_that_reuses_connections() {
+        transports_work_through(Kind::NginxWithReuse).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn clients_lose_nothing_when_a_node_behind_nginx_with_reused_connections_leaves() {
+        a_node_leaves_behind(Kind::NginxWithReuse).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn clients_lose_nothing_when_a_node_behind_haproxy_leaves() {
+        a_node_leaves_behind(Kind::Haproxy).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn clients_lose_nothing_when_a_node_behind_apache_leaves() {
+        a_node_leaves_behind(Kind::Apache).await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn stock_clients_fall_back_to_a_transport_that_works() {
+        for kind in ALL {
+            let proxy = Proxy::start(kind).await;
+            for (generation, transport, fallback) in [
+                ("5", "websocket", "long-polling"),
+                ("5", "websocket", "sse"),
+                ("5", "streaming", "long-polling"),
+                ("3", "websocket", "long-polling"),
+                ("2", "websocket", "long-polling"),
+            ] {
+                let url = format!("http://{}/chat/{generation}-{transport}-{fallback}", proxy.http);
+                let args =
+                    ["drivers/atmosphere/fallback.mjs", generation, &url, transport, fallback];
+                let output = support::node_js(&args).output().await.unwrap();
+                let why = String::from_utf8_lossy(&output.stderr);
+                assert!(output.status.success(), "{kind:?}, {args:?}: {why}");
+                let told: Value = serde_json::from_slice(&output.stdout).unwrap();
+                let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
+                println!("{kind:?}: {generation} over {transport} or {fallback} after {opened:?}");
+                assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
+            }
         }
     }
-}
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
-    for kind in ALL {
-        let proxy = Proxy::start(kind).await;
-        let best = if kind.passes_on_upgrades() { "websocket" } else { "sse" };
-        for (transport, only) in [(best, &[][..]), ("long-polling", &["--only", "long-polling"])] {
-            let url = format!("http://{}/chat/script-{transport}", proxy.http);
-            let args = [&["drivers/script/behind-a-proxy.mjs", &url, transport], only].concat();
-            let output = support::node_js(&args).output().await.unwrap();
-            let why = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{kind:?}, {args:?}: {why}");
-            let told: Value = serde_json::from_slice(&output.stdout).unwrap();
-            let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
-            println!("{kind:?}: {transport} after {opened:?}");
-            assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn exosphere_js_falls_back_to_a_transport_that_works_and_loses_nothing() {
+        for kind in ALL {
+            let proxy = Proxy::start(kind).await;
+            let best = if kind.passes_on_upgrades() { "websocket" } else { "sse" };
+            for (transport, only) in
+                [(best, &[][..]), ("long-polling", &["--only", "long-polling"])]
+            {
+                let url = format!("http://{}/chat/script-{transport}", proxy.http);
+                let args = [&["drivers/script/behind-a-proxy.mjs", &url, transport], only].concat();
+                let output = support::node_js(&args).output().await.unwrap();
+                let why = String::from_utf8_lossy(&output.stderr);
+                assert!(output.status.success(), "{kind:?}, {args:?}: {why}");
+                let told: Value = serde_json::from_slice(&output.stdout).unwrap();
+                let opened = Duration::from_millis(told["opened"].as_u64().unwrap());
+                println!("{kind:?}: {transport} after {opened:?}");
+                assert!(opened < FALLBACK, "{kind:?}, {args:?}: {opened:?}");
+            }
         }
     }
-}
 
-/// Goal: pages with our script continue when a node behind a proxy leaves, and lose nothing.
-///
-/// Method: two scripts push and listen over each transport, so that some are on the node that leaves.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
-    for kind in [Kind::NginxWithReuse, Kind::Haproxy, Kind::Apache] {
-        let proxy = Proxy::start(kind).await;
-        let best = if kind.passes_on_upgrades() { "websocket" } else { "sse" };
-        let transports = [best, best, "sse", "sse", "long-polling", "long-polling"];
-        let mut scripts = Vec::new();
-        for (number, transport) in transports.into_iter().enumerate() {
-            let url = format!("http://{}/chat/{number}", proxy.http);
-            let more = ["--only", transport, "--messages", "2000"];
-            let mut script = support::node_js(
-                &[&["drivers/script/behind-a-proxy.mjs", &url, transport], &more[..]].concat(),
-            );
-            scripts.push(spawn(async move { script.output().await.unwrap() }));
-        }
-        // A finished script counts as begun, because a fast one may be done before a slow one has begun.
-        let has_begun = |number: usize| {
-            let topic = proxy.nodes[1].topic(&format!("/chat/{number}")).unwrap();
-            !topic.members().is_empty() || scripts[number].is_finished()
-        };
-        until("all have begun", || (0..transports.len()).all(has_begun)).await;
-        within(TIMEOUT, "the node leaves", proxy.nodes[0].drain(Pace::default())).await;
-        for (script, transport) in scripts.into_iter().zip(transports) {
-            let output = script.await.unwrap();
-            let why = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{kind:?}, {transport}: {why}");
+    /// Goal: pages with our script continue when a node behind a proxy leaves, and lose nothing.
+    ///
+    /// Method: two scripts push and listen over each transport, so that some are on the node that leaves.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn exosphere_js_loses_nothing_when_a_node_behind_a_proxy_leaves() {
+        for kind in [Kind::NginxWithReuse, Kind::Haproxy, Kind::Apache] {
+            let proxy = Proxy::start(kind).await;
+            let best = if kind.passes_on_upgrades() { "websocket" } else { "sse" };
+            let transports = [best, best, "sse", "sse", "long-polling", "long-polling"];
+            let mut scripts = Vec::new();
+            for (number, transport) in transports.into_iter().enumerate() {
+                let url = format!("http://{}/chat/{number}", proxy.http);
+                let more = ["--only", transport, "--messages", "2000"];
+                let mut script = support::node_js(
+                    &[&["drivers/script/behind-a-proxy.mjs", &url, transport], &more[..]].concat(),
+                );
+                scripts.push(spawn(async move { script.output().await.unwrap() }));
+            }
+            // A finished script counts as begun, because a fast one may be done before a slow one has begun.
+            let has_begun = |number: usize| {
+                let topic = proxy.nodes[1].topic(&format!("/chat/{number}")).unwrap();
+                !topic.members().is_empty() || scripts[number].is_finished()
+            };
+            until("all have begun", || (0..transports.len()).all(has_begun)).await;
+            within(TIMEOUT, "the node leaves", proxy.nodes[0].drain(Pace::default())).await;
+            for (script, transport) in scripts.into_iter().zip(transports) {
+                let output = script.await.unwrap();
+                let why = String::from_utf8_lossy(&output.stderr);
+                assert!(output.status.success(), "{kind:?}, {transport}: {why}");
+            }
         }
     }
 }

@@ -209,42 +209,6 @@ async fn forward(
     client.write_all(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n").await
 }
 
-/// Goal: a session survives the shutdown of its node, with or without a change of transport.
-#[tokio::test]
-#[ignore = "full tier: slow"]
-async fn a_client_polls_behind_a_proxy_without_upgrades_and_loses_nothing() {
-    for upgrades in [
-        [Some(Upgrades::Refused), Some(Upgrades::Stripped)],
-        [None, Some(Upgrades::Refused)],
-        [Some(Upgrades::Stripped), None],
-    ] {
-        let place = Place::new("rust-client-polls");
-        let start = || place.node().route("/chat/{room}", publish).start();
-        let nodes = [start().await.unwrap(), start().await.unwrap()];
-        meet(nodes.each_ref()).await;
-        let mut urls = Vec::new();
-        for (node, upgrades) in nodes.iter().zip(upgrades) {
-            urls.push(match upgrades {
-                Some(upgrades) => proxy(vec![serve(node)], upgrades, usize::MAX).await,
-                None => url(serve(node)),
-            });
-        }
-        let mut client = Client::builder(urls).connect().await.unwrap();
-        let transport = |node: &Node, client: &Client| {
-            let session = node.locate(client.session()).expect("the session goes on");
-            session.connection().expect("the client is connected").transport
-        };
-        let expected =
-            upgrades.map(|it| it.map_or(Transport::WebSocket, |_| Transport::LongPolling));
-        assert_eq!(transport(&nodes[0], &client), expected[0]);
-        push_while_a_node_ends(&mut client, &nodes[0], &nodes[1]).await;
-        assert_eq!(transport(&nodes[1], &client), expected[1]);
-        let session = client.session();
-        client.close().await;
-        until("the session ends", || nodes[1].locate(session).is_none()).await;
-    }
-}
-
 /// Goal: any request may reach any node, and any answer may be lost. The client still receives each message
 /// once and in order.
 #[tokio::test]
@@ -444,4 +408,44 @@ async fn a_client_connects_over_tls_and_renews_its_token() {
     session.close(Close::new(CloseCode::GoingAway, "elsewhere"));
     while !matches!(next(&mut client).await, Event::Resumed { .. } | Event::Expired { .. }) {}
     assert_eq!(*seen.lock().unwrap(), ["Bearer 0", "Bearer 1"]);
+}
+
+mod long {
+    use super::*;
+
+    /// Goal: a session survives the shutdown of its node, with or without a change of transport.
+    #[tokio::test]
+    #[ignore = "full tier: slow"]
+    async fn a_client_polls_behind_a_proxy_without_upgrades_and_loses_nothing() {
+        for upgrades in [
+            [Some(Upgrades::Refused), Some(Upgrades::Stripped)],
+            [None, Some(Upgrades::Refused)],
+            [Some(Upgrades::Stripped), None],
+        ] {
+            let place = Place::new("rust-client-polls");
+            let start = || place.node().route("/chat/{room}", publish).start();
+            let nodes = [start().await.unwrap(), start().await.unwrap()];
+            meet(nodes.each_ref()).await;
+            let mut urls = Vec::new();
+            for (node, upgrades) in nodes.iter().zip(upgrades) {
+                urls.push(match upgrades {
+                    Some(upgrades) => proxy(vec![serve(node)], upgrades, usize::MAX).await,
+                    None => url(serve(node)),
+                });
+            }
+            let mut client = Client::builder(urls).connect().await.unwrap();
+            let transport = |node: &Node, client: &Client| {
+                let session = node.locate(client.session()).expect("the session goes on");
+                session.connection().expect("the client is connected").transport
+            };
+            let expected =
+                upgrades.map(|it| it.map_or(Transport::WebSocket, |_| Transport::LongPolling));
+            assert_eq!(transport(&nodes[0], &client), expected[0]);
+            push_while_a_node_ends(&mut client, &nodes[0], &nodes[1]).await;
+            assert_eq!(transport(&nodes[1], &client), expected[1]);
+            let session = client.session();
+            client.close().await;
+            until("the session ends", || nodes[1].locate(session).is_none()).await;
+        }
+    }
 }

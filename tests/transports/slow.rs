@@ -46,50 +46,6 @@ const LONG_BYTES: usize = 64 << 10;
 /// The environment variable that makes a child process of this test act as the node.
 const NODE: &str = "SLOW_TEST_IS_NODE";
 
-/// Goal: honest clients notice nothing of the crowd, and the node needs no more memory for it
-/// than the constants allow.
-///
-/// Method: the node is a process of its own, which runs this test again.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "full tier: slow"]
-async fn deliberately_slow_clients_cost_bounded_memory_and_delay_nobody() {
-    if std::env::var_os(NODE).is_some() {
-        return be_the_node().await;
-    }
-    let crowd = std::env::var("CROWD").map_or(60, |crowd| crowd.parse::<usize>().unwrap());
-    let server = Server::start().await;
-    let http = server.http;
-    let mut clients = Vec::new();
-    for _ in 0..crowd {
-        clients.push(Client::bare(http, "/chat/honest").await);
-    }
-    let (clients, quiet) = exchange(http, clients, None).await;
-    let (before, system_before) = (server.resident_bytes(), system_bytes());
-    let stop = Arc::<AtomicBool>::default();
-    let asking: Vec<_> = (0..crowd).map(|_| ask_slowly(http, Arc::clone(&stop))).collect();
-    let stopped = stop_reading(http, crowd).await;
-    let (clients, within_crowd) = exchange(http, clients, Some("/chat/stopped")).await;
-    let grown = server.resident_bytes().saturating_sub(before);
-    let budget = SHARED_BYTES + crowd as u64 * (STOPPED_BYTES + ASKING_BYTES);
-    let system_grown = system_bytes().saturating_sub(system_before);
-    let system_budget = SHARED_BYTES + crowd as u64 * UNSENT_BYTES;
-    println!(
-        "{crowd} of each: p99 {within_crowd:?}, and {quiet:?} without them; \
-         memory grown by {} KiB of {} KiB; the system's, for TCP, by {} KiB of {} KiB",
-        grown >> 10,
-        budget >> 10,
-        system_grown >> 10,
-        system_budget >> 10,
-    );
-    assert!(grown < budget, "{grown} bytes, but {budget} allowed");
-    assert!(system_grown < system_budget, "{system_grown} of {system_budget} bytes");
-    stop.store(true, Ordering::Relaxed);
-    for asking in asking {
-        within(TIMEOUT, "a slow request ends", asking).await.unwrap();
-    }
-    drop((clients, stopped));
-}
-
 async fn be_the_node() {
     let place = Place::new("slow");
     let node = place.node().route("/chat/{room}", publish).start().await.unwrap();
@@ -232,4 +188,52 @@ fn system_bytes() -> u64 {
     let line = stat.lines().find_map(|line| line.strip_prefix("TCP:"));
     let pages = line.and_then(|line| line.split_whitespace().last()?.parse::<u64>().ok());
     pages.unwrap_or_default() * 4096
+}
+
+mod long {
+    use super::*;
+
+    /// Goal: honest clients notice nothing of the crowd, and the node needs no more memory for it
+    /// than the constants allow.
+    ///
+    /// Method: the node is a process of its own, which runs this test again.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "full tier: slow"]
+    async fn deliberately_slow_clients_cost_bounded_memory_and_delay_nobody() {
+        if std::env::var_os(NODE).is_some() {
+            return be_the_node().await;
+        }
+        let crowd = std::env::var("CROWD").map_or(60, |crowd| crowd.parse::<usize>().unwrap());
+        let server = Server::start().await;
+        let http = server.http;
+        let mut clients = Vec::new();
+        for _ in 0..crowd {
+            clients.push(Client::bare(http, "/chat/honest").await);
+        }
+        let (clients, quiet) = exchange(http, clients, None).await;
+        let (before, system_before) = (server.resident_bytes(), system_bytes());
+        let stop = Arc::<AtomicBool>::default();
+        let asking: Vec<_> = (0..crowd).map(|_| ask_slowly(http, Arc::clone(&stop))).collect();
+        let stopped = stop_reading(http, crowd).await;
+        let (clients, within_crowd) = exchange(http, clients, Some("/chat/stopped")).await;
+        let grown = server.resident_bytes().saturating_sub(before);
+        let budget = SHARED_BYTES + crowd as u64 * (STOPPED_BYTES + ASKING_BYTES);
+        let system_grown = system_bytes().saturating_sub(system_before);
+        let system_budget = SHARED_BYTES + crowd as u64 * UNSENT_BYTES;
+        println!(
+            "{crowd} of each: p99 {within_crowd:?}, and {quiet:?} without them; \
+             memory grown by {} KiB of {} KiB; the system's, for TCP, by {} KiB of {} KiB",
+            grown >> 10,
+            budget >> 10,
+            system_grown >> 10,
+            system_budget >> 10,
+        );
+        assert!(grown < budget, "{grown} bytes, but {budget} allowed");
+        assert!(system_grown < system_budget, "{system_grown} of {system_budget} bytes");
+        stop.store(true, Ordering::Relaxed);
+        for asking in asking {
+            within(TIMEOUT, "a slow request ends", asking).await.unwrap();
+        }
+        drop((clients, stopped));
+    }
 }

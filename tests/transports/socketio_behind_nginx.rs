@@ -86,31 +86,36 @@ impl Site {
     }
 }
 
-/// Goal: clients need no sticky sessions on any transport. Each event arrives once and in order, however
-/// many nodes are killed, and also if the upgrade to a WebSocket is interrupted again and again.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn socket_io_clients_behind_nginx_lose_nothing_in_time() {
-    support::require_program("nginx");
-    let rounds = support::rounds(1);
-    let mut site = Site::start().await;
-    let count = (200 * rounds).to_string();
-    let [a, b] = [site.chats[0].url(""), site.chats[1].url("")];
-    let more = ["--through", &site.port, "--each", "1", "--seconds", "900"];
-    run(&[&["drivers/socketio/round-robin.mjs", &a, &b, "all", &count], &more[..]].concat()).await;
-    site.kill("drivers/socketio/kills.mjs", rounds, &[]).await;
-    site.kill("drivers/socketio/kills.mjs", rounds, &["--break", "1"]).await;
-}
+mod long {
+    use super::*;
 
-/// Goal: a page in Chromium also gets each event once and in order, without sticky sessions.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_page_with_socket_io_behind_nginx_loses_nothing() {
-    support::require_program("nginx");
-    let chromium = support::chromium();
-    let mut site = Site::start().await;
-    for breaks in ["0", "1"] {
-        let more = ["--chromium", &chromium, "--break", breaks];
-        site.kill("pages/stock/socketio-kills.mjs", support::rounds(1), &more).await;
+    /// Goal: clients need no sticky sessions on any transport. Each event arrives once and in order, however
+    /// many nodes are killed, and also if the upgrade to a WebSocket is interrupted again and again.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn socket_io_clients_behind_nginx_lose_nothing_in_time() {
+        support::require_program("nginx");
+        let rounds = support::rounds(1);
+        let mut site = Site::start().await;
+        let count = (200 * rounds).to_string();
+        let [a, b] = [site.chats[0].url(""), site.chats[1].url("")];
+        let more = ["--through", &site.port, "--each", "1", "--seconds", "900"];
+        run(&[&["drivers/socketio/round-robin.mjs", &a, &b, "all", &count], &more[..]].concat())
+            .await;
+        site.kill("drivers/socketio/kills.mjs", rounds, &[]).await;
+        site.kill("drivers/socketio/kills.mjs", rounds, &["--break", "1"]).await;
+    }
+
+    /// Goal: a page in Chromium also gets each event once and in order, without sticky sessions.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn a_page_with_socket_io_behind_nginx_loses_nothing() {
+        support::require_program("nginx");
+        let chromium = support::chromium();
+        let mut site = Site::start().await;
+        for breaks in ["0", "1"] {
+            let more = ["--chromium", &chromium, "--break", breaks];
+            site.kill("pages/stock/socketio-kills.mjs", support::rounds(1), &more).await;
+        }
     }
 }

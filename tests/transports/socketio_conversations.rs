@@ -130,18 +130,6 @@ async fn compare(mode: &str) {
     run(&["drivers/socketio/conversations.mjs", mode, &one, &a, &b]).await;
 }
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn the_stock_client_sees_the_same_as_with_the_original_server() {
-    compare("plain").await;
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn the_stock_client_sees_the_same_as_with_the_original_server_with_recovery() {
-    compare("recovery").await;
-}
-
 async fn succeeds(command: &mut Command) {
     let Output { status, stderr, .. } = command.kill_on_drop(true).output().await.unwrap();
     assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
@@ -202,4 +190,20 @@ async fn the_python_clients_that_poll_connect_again_after_a_drain() {
     }
     nodes[0].drain(Pace::Grace(Duration::ZERO)).await;
     assert!(clients.wait().await.unwrap().success());
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn the_stock_client_sees_the_same_as_with_the_original_server() {
+        compare("plain").await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn the_stock_client_sees_the_same_as_with_the_original_server_with_recovery() {
+        compare("recovery").await;
+    }
 }

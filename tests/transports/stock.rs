@@ -61,42 +61,6 @@ async fn rooms_of_react_vue_and_svelte_interoperate_in_a_browser() {
     .await;
 }
 
-/// Goal: each version of atmosphere.js gets each message once on each transport, and nothing else, through `resume` and
-/// a rolling restart behind a plain nginx. With `plug`, a reload loses nothing.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn stock_pages_lose_no_message_in_a_rolling_restart() {
-    support::require_program("nginx");
-    let chromium = support::chromium();
-    let chat = support::example("chat");
-    run("pages/stock/atmosphere-deploys.mjs", &[chat.to_str().unwrap(), "--chromium", &chromium])
-        .await;
-}
-
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js() {
-    let [a, b] = two("script").await;
-    let path = "/chat/script";
-    run("drivers/script/cut-connections.mjs", &[&a.url(path), &b.url(path), "1000"]).await;
-}
-
-/// Goal: the guarantees of the script depend neither on its transport nor on which node gets which request.
-/// They hold even if one of two nodes is killed under traffic.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn exosphere_js_loses_nothing_when_its_requests_reach_any_node_and_one_is_killed() {
-    let [a, b] = two("requests").await;
-    let path = "/chat/requests";
-    run("drivers/script/without-websockets.mjs", &[&a.url(path), &b.url(path), "500"]).await;
-    let killed = b.pid().to_string();
-    run(
-        "drivers/script/without-websockets.mjs",
-        &[&a.url(path), &b.url(path), "500", "--kill", &killed],
-    )
-    .await;
-}
-
 /// Goal: a client that knows only the draining node is sent to another one, and misses nothing.
 #[tokio::test]
 #[ignore = "full tier: other software"]
@@ -107,21 +71,6 @@ async fn a_draining_node_sends_exosphere_js_to_another_node() {
     assert!(a.ended().await.success());
 }
 
-/// Goal: the page also gets no message twice, whatever its transport. `CYCLES` sets how often this is
-/// repeated over a WebSocket. Each cycle takes about two seconds.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
-    let chromium = support::chromium();
-    let [a, b] = two("cycles").await;
-    let cycles = std::env::var("CYCLES").map_or(6, |cycles| cycles.parse::<u32>().unwrap());
-    let (seconds, cycles) = ((300 + 6 * cycles).to_string(), cycles.to_string());
-    for (by, cycles) in [("websocket", &*cycles), ("sse", "3"), ("long-polling", "3")] {
-        let args = ["--cycles", cycles, "--by", by, "--seconds", &seconds, "--chromium", &chromium];
-        run("pages/script/reloads.mjs", &[&[&*a.url(""), &*b.url("")], &args[..]].concat()).await;
-    }
-}
-
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn exosphere_js_installs_as_an_npm_package_with_types() {
@@ -130,12 +79,73 @@ async fn exosphere_js_installs_as_an_npm_package_with_types() {
     run("drivers/script/npm-package.mjs", &[env!("CARGO_PKG_VERSION"), &chat.url("/")]).await;
 }
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn the_page_chats_across_two_nodes_in_chromium() {
-    let chromium = support::chromium();
-    let [a, b] = two("page").await;
-    let shots = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap().join("screenshots");
-    let shots = shots.to_str().unwrap();
-    run("pages/examples/chat.mjs", &[&a.url(""), &b.url(""), shots, "--chromium", &chromium]).await;
+mod long {
+    use super::*;
+
+    /// Goal: each version of atmosphere.js gets each message once on each transport, and nothing else, through `resume` and
+    /// a rolling restart behind a plain nginx. With `plug`, a reload loses nothing.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn stock_pages_lose_no_message_in_a_rolling_restart() {
+        support::require_program("nginx");
+        let chromium = support::chromium();
+        let chat = support::example("chat");
+        run(
+            "pages/stock/atmosphere-deploys.mjs",
+            &[chat.to_str().unwrap(), "--chromium", &chromium],
+        )
+        .await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn exosphere_js_loses_nothing_alone_and_as_a_plugin_of_each_atmosphere_js() {
+        let [a, b] = two("script").await;
+        let path = "/chat/script";
+        run("drivers/script/cut-connections.mjs", &[&a.url(path), &b.url(path), "1000"]).await;
+    }
+
+    /// Goal: the guarantees of the script depend neither on its transport nor on which node gets which request.
+    /// They hold even if one of two nodes is killed under traffic.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn exosphere_js_loses_nothing_when_its_requests_reach_any_node_and_one_is_killed() {
+        let [a, b] = two("requests").await;
+        let path = "/chat/requests";
+        run("drivers/script/without-websockets.mjs", &[&a.url(path), &b.url(path), "500"]).await;
+        let killed = b.pid().to_string();
+        run(
+            "drivers/script/without-websockets.mjs",
+            &[&a.url(path), &b.url(path), "500", "--kill", &killed],
+        )
+        .await;
+    }
+
+    /// Goal: the page also gets no message twice, whatever its transport. `CYCLES` sets how often this is
+    /// repeated over a WebSocket. Each cycle takes about two seconds.
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn a_page_misses_nothing_when_it_is_reloaded_opened_twice_or_cut_off() {
+        let chromium = support::chromium();
+        let [a, b] = two("cycles").await;
+        let cycles = std::env::var("CYCLES").map_or(6, |cycles| cycles.parse::<u32>().unwrap());
+        let (seconds, cycles) = ((300 + 6 * cycles).to_string(), cycles.to_string());
+        for (by, cycles) in [("websocket", &*cycles), ("sse", "3"), ("long-polling", "3")] {
+            let args =
+                ["--cycles", cycles, "--by", by, "--seconds", &seconds, "--chromium", &chromium];
+            run("pages/script/reloads.mjs", &[&[&*a.url(""), &*b.url("")], &args[..]].concat())
+                .await;
+        }
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn the_page_chats_across_two_nodes_in_chromium() {
+        let chromium = support::chromium();
+        let [a, b] = two("page").await;
+        let shots = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap().join("screenshots");
+        let shots = shots.to_str().unwrap();
+        run("pages/examples/chat.mjs", &[&a.url(""), &b.url(""), shots, "--chromium", &chromium])
+            .await;
+    }
 }

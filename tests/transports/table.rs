@@ -50,18 +50,6 @@ async fn start(place: &Place) -> Node {
     node.jsonp(true).start().await.unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "full tier: other software"]
-async fn the_latest_stock_client_works_over_each_of_its_transports() {
-    try_cells("5.0.45").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "full tier: slow"]
-async fn every_stock_client_works_over_each_of_its_transports() {
-    try_cells(&std::env::var("TABLE").unwrap_or_default()).await;
-}
-
 async fn try_cells(wanted: &str) {
     let place = Place::new("table");
     let nodes = [start(&place).await, start(&place).await];
@@ -72,4 +60,20 @@ async fn try_cells(wanted: &str) {
     // The output is not captured, because the growing table is worth seeing.
     let status = driver.env("TABLE", wanted).stdin(Stdio::null()).status().await.unwrap();
     assert!(status.success(), "the table has a cell that fails");
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "full tier: other software"]
+    async fn the_latest_stock_client_works_over_each_of_its_transports() {
+        try_cells("5.0.45").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "full tier: slow"]
+    async fn every_stock_client_works_over_each_of_its_transports() {
+        try_cells(&std::env::var("TABLE").unwrap_or_default()).await;
+    }
 }

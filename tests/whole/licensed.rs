@@ -87,42 +87,6 @@ fn only_one_of_two_simultaneous_starts_gets_the_last_licence_place() {
     });
 }
 
-/// Goal: after a partition the cluster has too many nodes for 40 s at most, and the nodes from before the
-/// partition stay.
-///
-/// Method: three nodes run with a licence for four. A partition separates two of them from the third. Then
-/// further nodes take the places of the unreachable ones.
-#[test]
-#[ignore = "full tier: slow"]
-fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
-    isolated(|| {
-        for seed in 0..4 {
-            simulate(seed, async |dice: Dice| {
-                let cluster = Cluster::new(6, NetConditions::CALM, dice);
-                let first =
-                    join_all([0, 1, 2].map(|machine| start(&cluster, machine, Some(4)))).await;
-                assert!(first.iter().all(Result::is_ok), "seed {seed}: {first:?}");
-                cluster.net.split(&[0, 1, 3, 4], &[2, 5]);
-                tokio::time::sleep(Duration::from_secs(5)).await;
-                start(&cluster, 3, None).await.expect("one place is free");
-                for machine in [4, 5] {
-                    start(&cluster, machine, None).await.expect("the other side seems dead");
-                }
-                cluster.net.heal();
-                tokio::time::sleep(GIVEN_WAY).await;
-                let ended = |machine: &usize| cluster.node(*machine).ended().now_or_never();
-                let is_over = |machine: &usize| {
-                    matches!(ended(machine), Some(Err(ServeError::MaxLicenses { max: 4, .. })))
-                };
-                let active: Vec<_> = (0..6).filter(|machine| ended(machine).is_none()).collect();
-                assert_eq!(active.len(), 4, "seed {seed}: {active:?}");
-                assert_eq!(active[..3], [0, 1, 2], "seed {seed}");
-                assert_eq!((0..6).filter(is_over).count(), 2, "seed {seed}");
-            });
-        }
-    });
-}
-
 /// Goal: a node that finds its cluster only after its start has returned is never ready without a seat. Its short visit
 /// does not satisfy the `min_nodes` of the other node.
 #[test]
@@ -193,4 +157,45 @@ fn nodes_that_start_at_once_have_no_warning() {
             });
         }
     });
+}
+
+mod long {
+    use super::*;
+
+    /// Goal: after a partition the cluster has too many nodes for 40 s at most, and the nodes from before the
+    /// partition stay.
+    ///
+    /// Method: three nodes run with a licence for four. A partition separates two of them from the third. Then
+    /// further nodes take the places of the unreachable ones.
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn the_newest_nodes_stop_if_a_healed_partition_exceeds_the_licence() {
+        isolated(|| {
+            for seed in 0..4 {
+                simulate(seed, async |dice: Dice| {
+                    let cluster = Cluster::new(6, NetConditions::CALM, dice);
+                    let first =
+                        join_all([0, 1, 2].map(|machine| start(&cluster, machine, Some(4)))).await;
+                    assert!(first.iter().all(Result::is_ok), "seed {seed}: {first:?}");
+                    cluster.net.split(&[0, 1, 3, 4], &[2, 5]);
+                    tokio::time::sleep(Duration::from_secs(5)).await;
+                    start(&cluster, 3, None).await.expect("one place is free");
+                    for machine in [4, 5] {
+                        start(&cluster, machine, None).await.expect("the other side seems dead");
+                    }
+                    cluster.net.heal();
+                    tokio::time::sleep(GIVEN_WAY).await;
+                    let ended = |machine: &usize| cluster.node(*machine).ended().now_or_never();
+                    let is_over = |machine: &usize| {
+                        matches!(ended(machine), Some(Err(ServeError::MaxLicenses { max: 4, .. })))
+                    };
+                    let active: Vec<_> =
+                        (0..6).filter(|machine| ended(machine).is_none()).collect();
+                    assert_eq!(active.len(), 4, "seed {seed}: {active:?}");
+                    assert_eq!(active[..3], [0, 1, 2], "seed {seed}");
+                    assert_eq!((0..6).filter(is_over).count(), 2, "seed {seed}");
+                });
+            }
+        });
+    }
 }

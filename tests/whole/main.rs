@@ -272,26 +272,30 @@ fn add(seen: &mut BTreeMap<String, u64>, summary: &str) {
     }
 }
 
-#[cfg(target_os = "linux")]
-#[test]
-#[ignore = "full tier: slow"]
-fn a_seed_always_gives_the_same_run() {
-    let summaries = [0, 0, 1].map(|seed| run_cluster(seed, &[]).unwrap());
-    assert_eq!(summaries[0], summaries[1]);
-    assert_ne!(summaries[0], summaries[2]);
-}
-
-/// Goal: ten machines form one cluster, and agree although they are split, crash and come back. With `LARGE`
-/// there are twenty.
-#[test]
-#[ignore = "full tier: slow"]
-fn a_larger_cluster_agrees_after_splits_and_crashes() {
-    let machines = if variable("LARGE").is_some() { "20" } else { "10" };
-    println!("{}", run_cluster(20, &[("MACHINES", machines)]).unwrap());
-}
-
 /// Filters out clusters of more than ten machines, unless `LARGE` is set.
 fn sizes<const N: usize, T>(sizes: [(usize, T); N]) -> impl Iterator<Item = (usize, T)> {
     let is_large = variable("LARGE").is_some();
     sizes.into_iter().filter(move |(machines, _)| *machines <= 10 || is_large)
+}
+
+mod long {
+    use super::*;
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn a_seed_always_gives_the_same_run() {
+        let summaries = [0, 0, 1].map(|seed| run_cluster(seed, &[]).unwrap());
+        assert_eq!(summaries[0], summaries[1]);
+        assert_ne!(summaries[0], summaries[2]);
+    }
+
+    /// Goal: ten machines form one cluster, and agree although they are split, crash and come back. With `LARGE`
+    /// there are twenty.
+    #[test]
+    #[ignore = "full tier: slow"]
+    fn a_larger_cluster_agrees_after_splits_and_crashes() {
+        let machines = if variable("LARGE").is_some() { "20" } else { "10" };
+        println!("{}", run_cluster(20, &[("MACHINES", machines)]).unwrap());
+    }
 }
