@@ -15,8 +15,10 @@ mod story;
 use crate::{
     check_seeds,
     excuses::{Ceilings, Excuse},
-    record, variable,
+    record, run_alone, variable,
 };
+
+const TEST: &str = "pushes::each_push_runs_once_and_in_order_wherever_its_client_goes";
 
 /// How many pushes each excuse may cover in 100 seeds.
 const CEILINGS: Ceilings = &[
@@ -35,11 +37,12 @@ const CEILINGS: Ceilings = &[
 fn each_push_runs_once_and_in_order_wherever_its_client_goes() {
     match variable("SEED") {
         Some(seed) => record::run_seed(seed, story::run),
-        None => check_seeds(
-            "pushes::each_push_runs_once_and_in_order_wherever_its_client_goes",
-            8,
-            story::COUNTED,
-            CEILINGS,
-        ),
+        None => check_seeds(TEST, 8, story::COUNTED, CEILINGS),
     }
+}
+
+/// This seed has found a fault that no directed test reaches.
+#[test]
+fn seed_457_keeps_the_rules() {
+    run_alone(TEST, 457, &[]).unwrap_or_else(|said| panic!("{said}"));
 }
