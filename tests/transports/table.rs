@@ -66,12 +66,6 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "full tier: other software"]
-    async fn the_latest_stock_client_works_over_each_of_its_transports() {
-        try_cells("5.0.45").await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
     #[ignore = "full tier: slow"]
     async fn every_stock_client_works_over_each_of_its_transports() {
         try_cells(&std::env::var("TABLE").unwrap_or_default()).await;
