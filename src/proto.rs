@@ -51,12 +51,7 @@ pub mod wire;
 
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 #[cfg(feature = "node")]
-pub(crate) use core::{
-    DelayedConfirmation, GracefulDisconnect, Memberships, PushScheduler, SessionEnd,
-    advance_startup, ask_peers, have_answered, hold_fleeting, incoming_snapshot_bytes, is_cut_off,
-    is_returning, is_unconfirmed, linked_peers, may_lack_sessions, record_departure, silent_nodes,
-    unreplicated_count,
-};
+pub(crate) use core::{Memberships, PushScheduler, SessionEnd};
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
     schedules::Scheduled,
@@ -98,10 +93,10 @@ pub use op::Op;
 #[cfg(any(feature = "nats", feature = "redis"))]
 pub(crate) use position::PAST;
 pub use position::{InvalidToken, Position};
+#[cfg(feature = "node")]
+pub(crate) use pushing::fence::Missing;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 pub(crate) use pushing::outcomes::PushOutcome;
-#[cfg(feature = "node")]
-pub(crate) use pushing::{confirmation_batching::ConfirmationBatching, fence::Missing};
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
     facts::PushFacts,
@@ -120,11 +115,7 @@ pub use readers::{
 };
 pub use replica::{Change, Replica};
 #[cfg(feature = "node")]
-pub(crate) use replication::{
-    copies::Copies,
-    peer::ReportLane,
-    sync_state::startup::{Search, Stage},
-};
+pub(crate) use replication::sync_state::startup::{Search, Stage};
 pub use replication::{
     journal::{Tail, TailLimits},
     peer::Lane,

@@ -21,7 +21,7 @@ use crate::{
     hub::Hub,
     id::NodeId,
     proto::{
-        ConfirmationBatching, Lane, ReportLane,
+        Lane,
         wire::{Encoded, Frame, Hello, ProtocolRange, WireError, split_frame},
     },
 };
@@ -111,7 +111,7 @@ pub(super) async fn send(
             }
             let mut may_compress = false;
             if lane == Lane::Progress
-                && let Some(reports) = ReportLane::to(core, peer)
+                && let Some(reports) = core.report_lane_mut(peer)
             {
                 reports.is_busy = !report_tasks.is_empty();
                 may_compress = reports.may_compress;
@@ -119,7 +119,7 @@ pub(super) async fn send(
             let frames = core.poll_transmit(peer, lane, BATCH_BYTES, now);
             let next_poll_at = match lane {
                 Lane::Progress => core.poll_reports(peer),
-                Lane::Journal if !frames.is_empty() => ConfirmationBatching::of(core).pause(now),
+                Lane::Journal if !frames.is_empty() => core.confirmation_batching().pause(now),
                 _ => None,
             };
             (frames, next_poll_at, may_compress)

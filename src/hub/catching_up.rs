@@ -19,7 +19,7 @@ use tokio::{sync::Notify, time::timeout};
 use super::{Hub, Incident, JoinStatus};
 use crate::{
     base::{Tasks, clock},
-    proto::{Search, Stage, advance_startup, incoming_snapshot_bytes, is_returning},
+    proto::{Core, Search, Stage},
 };
 
 /// How often the watcher task of a starting node checks the node's progress.
@@ -57,7 +57,7 @@ impl Hub {
         if self.is_leaving(clients) {
             return Some("this node accepts no new clients".to_owned());
         }
-        let is_returning = self.read(|core| is_returning(core, clock::now()));
+        let is_returning = self.read(|core| core.is_returning(clock::now()));
         let why = "this node stood still, and is catching up with the cluster";
         self.why_cannot_deliver().or_else(|| is_returning.then(|| why.to_owned()))
     }
@@ -99,7 +99,7 @@ impl Hub {
         let Stage::Behind(operations) = self.advance_stage() else { return None };
         let why =
             format!("this node is catching up with the cluster: it lacks {operations} operations");
-        Some(match self.read(incoming_snapshot_bytes) / 1024 {
+        Some(match self.read(Core::incoming_snapshot_bytes) / 1024 {
             0 => why,
             kib => format!("{why}, and has received {kib} KiB of a snapshot"),
         })
@@ -117,7 +117,7 @@ impl Hub {
             is_going_on: self.join_status().obstacle(clock::now()).is_some(),
             is_too_small: self.join_status().is_too_small(),
         };
-        let stage = self.with(|core, now| advance_startup(core, search, now));
+        let stage = self.with(|core, now| core.advance_startup(search, now));
         match stage {
             Stage::TimedOut(operations) => {
                 self.warnings().note(Incident::CatchingUp, "missing operations", operations);

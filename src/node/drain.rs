@@ -15,8 +15,7 @@ use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
     proto::{
-        Close, CloseCode, Core, MemberState, Pace, PushScheduler, Roster, is_cut_off,
-        unreplicated_count, wire::channels::Envelope,
+        Close, CloseCode, Core, MemberState, Pace, PushScheduler, Roster, wire::channels::Envelope,
     },
 };
 
@@ -133,8 +132,8 @@ impl Node {
         let began = clock::now();
         self.await_successor(drain_time_budget(pace)).await;
         // A peer that has just gone silent may be running, and the warning `alone` is about that.
-        let is_only_node = roster.borrow().members().len() == 1
-            && !hub.read(|core| is_cut_off(core, clock::now()));
+        let is_only_node =
+            roster.borrow().members().len() == 1 && !hub.read(|core| core.is_cut_off(clock::now()));
         if is_only_node && hub.attachment_count() > 0 {
             warn!(
                 "this is the cluster's only node: its clients have nowhere to go after the drain"
@@ -238,7 +237,7 @@ impl Node {
         let is_last = self.is_last_node();
         self.inner.hub.read(|core| {
             let all = if is_last { core.replica().topics().messages() } else { 0 };
-            unreplicated_count(core).max(all)
+            core.unreplicated_count().max(all)
         })
     }
 

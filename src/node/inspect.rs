@@ -16,7 +16,6 @@ use crate::{
     hub::{FilterInfo, connection::Transport},
     id::{NodeId, SessionId},
     proto,
-    proto::silent_nodes,
     proto::{Core, Member, wire::MAX_MESSAGE_BYTES},
     report::{
         AccountingReport, ClusterReport, FilterReport, JournalReport, LicenseReport,
@@ -136,7 +135,7 @@ impl Node {
             }
         }
         cluster.vanished =
-            self.inner.hub.read(|core| silent_nodes(core).map(|node| node.to_string()).collect());
+            self.inner.hub.read(|core| core.silent_nodes().map(|node| node.to_string()).collect());
         let nodes = cluster.nodes.into_iter();
         cluster.nodes = nodes.map(|member| with_standby(member, licensing.as_ref())).collect();
         ClusterReport { licensing, ..cluster }

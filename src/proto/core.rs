@@ -75,18 +75,8 @@ use crate::{
 };
 use disk::restoration::Restoration;
 use outputs::Queues;
-#[cfg(feature = "node")]
-pub(crate) use pauses::{
-    advance_startup, ask_peers, have_answered, incoming_snapshot_bytes, is_cut_off, is_returning,
-    linked_peers, may_lack_sessions, record_departure, silent_nodes, unreplicated_count,
-};
 pub(crate) use pushes::{scheduler::PushScheduler, session_end::SessionEnd};
-pub(crate) use reading::delayed_confirmation::DelayedConfirmation;
-#[cfg(feature = "node")]
-pub(crate) use reading::graceful_disconnect::GracefulDisconnect;
 pub(crate) use reading::memberships::Memberships;
-#[cfg(feature = "node")]
-pub(crate) use reading::{hold_fleeting, is_unconfirmed};
 use takeover::Takeover;
 
 use super::limits::{CoreLimits, Refused};
@@ -482,7 +472,7 @@ impl Core {
             }
             Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
             Change::CloseDeferred(session) => SessionEnd::of(self, session).finish_pushes(now),
-            Change::DecisionsMissed => management::reconnect_all(self, now),
+            Change::DecisionsMissed => self.reconnect_all(now),
             Change::Detached(_) => {}
             Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
             Change::Grew(topic) => {
@@ -530,7 +520,7 @@ impl Core {
             self.update_position_index(session.id, topic);
         }
         self.record_session_closed(&session, reason);
-        management::report_dismissal(self, &session, reason);
+        self.report_dismissal(&session, reason);
         self.end_attachment(session.id, Ended::Closed(reason));
         self.deadlines.clear(&session.id);
         self.pushes.cancel_abandonment(session.id);

@@ -18,10 +18,7 @@ use crate::{
     base::{Tasks, clock, logging::debug},
     hub::{AccessPermit, Application, Call, Hub, connection::Transport},
     id::{SessionId, TopicName},
-    proto::{
-        Attached, AttachmentKey, Bookmark, Core, Holder, Memberships, Parting, Position,
-        may_lack_sessions,
-    },
+    proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Memberships, Parting, Position},
 };
 
 /// How long a returning client may have to wait for its session. A dead node is noticed sooner than
@@ -94,7 +91,7 @@ impl Feed {
         feed.bookmark = bookmark;
         feed.is_stock = super::stock::is_plain(negotiation);
         if feed.is_stock {
-            hub.with(|core, _| crate::proto::GracefulDisconnect::allow(core, attached.key));
+            hub.with(|core, _| core.allow_graceful_disconnect(attached.key));
         }
         if attached.resumed
             && let Some(first_answers) = application.resume_channels(&attached)
@@ -217,7 +214,7 @@ pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, session: SessionI
     // What the peers have reported as stored. Until this node has that too, it may lack the session.
     let heard_of = hub.read(Core::heard_of);
     let is_decided =
-        |core: &Core| is_known(core) || !may_lack_sessions(core, &heard_of, clock::now());
+        |core: &Core| is_known(core) || !core.may_lack_sessions(&heard_of, clock::now());
     // Boxed, because each request has this future.
     Box::pin(wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(is_decided))).await;
     hub.read(is_decided)

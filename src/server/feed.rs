@@ -29,7 +29,7 @@ use crate::{
     message::Message,
     proto::{
         Attached, AttachmentKey, Batch, Bookmark, Budget, Choice, Close, Detachment, Entry, Mark,
-        Position, Push, PushFacts, hold_fleeting, wire::postman::Subscribed,
+        Position, Push, PushFacts, wire::postman::Subscribed,
     },
 };
 
@@ -132,7 +132,7 @@ impl Feed {
     pub(super) fn hold_fleeting(&mut self, is_held: bool) {
         if self.holds_fleeting != is_held {
             self.holds_fleeting = is_held;
-            self.hub.with(|core, _| hold_fleeting(core, self.key(), is_held));
+            self.hub.with(|core, _| core.hold_fleeting(self.key(), is_held));
         }
     }
 

@@ -11,7 +11,7 @@ use super::Feed;
 use crate::{
     base::clock,
     id::TopicName,
-    proto::{Backoff, Mark, Position, is_unconfirmed},
+    proto::{Backoff, Mark, Position},
 };
 
 /// The pauses before a mark is repeated.
@@ -111,7 +111,7 @@ impl Reminder {
             return Some((mark, position));
         }
         let OpenMark { mark, repeats, .. } = self.0.take_if(|open| open.due <= clock::now())?;
-        if !feed.hub().read(|core| is_unconfirmed(core, feed.key(), mark)) {
+        if !feed.hub().read(|core| core.is_unconfirmed(feed.key(), mark)) {
             return None;
         }
         self.plan(mark, repeats.saturating_add(1));

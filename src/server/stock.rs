@@ -2,7 +2,7 @@
 //!
 //! Such a client reports no position, and some versions give up after one refusal. So the node
 //!
-//! - finds out what the client has received before it detaches the session: see [`GracefulDisconnect`];
+//! - finds out what the client has received before it detaches the session: see [`Core::allow_graceful_disconnect`];
 //! - refuses no such client while it drains. It redirects a request to its own URL, so that the balancer chooses
 //!   again. It accepts a WebSocket, and then closes it.
 
@@ -15,7 +15,7 @@ use tracing::Span;
 use super::{Body, ClientVersion, Feed, Negotiation, Purpose, http::responses};
 use crate::{
     hub::{Hub, connection::Transport},
-    proto::{Close, CloseCode, Core, Detachment, GracefulDisconnect},
+    proto::{Close, CloseCode, Core, Detachment},
 };
 
 /// How long a client may take to reconnect after a clean close. Atmosphere's own samples wait for 5 s.
@@ -52,7 +52,7 @@ pub(super) fn is_leaving_code(code: u16) -> bool {
 /// after `RETURN_WITHIN`. Returns false if there is no such reconnect to wait for.
 pub(super) fn try_detach_after_return(feed: &Feed) -> bool {
     let (hub, key) = (feed.hub(), feed.key());
-    let is_awaited = move |core: &Core| GracefulDisconnect::is_awaited(core, key);
+    let is_awaited = move |core: &Core| core.awaits_next_poll(key);
     let can_wait = !hub.tasks().is_cancelled() && Handle::try_current().is_ok();
     if !can_wait
         || !feed.ended().is_some_and(|close| is_graceful_disconnect(&close))

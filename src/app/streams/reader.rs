@@ -24,7 +24,7 @@ use crate::{
     },
     base::clock,
     id::NodeId,
-    proto::{Core, StartAt, ask_peers, have_answered},
+    proto::{Core, StartAt},
 };
 
 /// How long a node waits for a stream of which it has not heard.
@@ -154,8 +154,8 @@ impl TextStream {
     async fn until_current(&self) {
         let hub = &self.topic.hub;
         let Some(until) = hub.read(|core| core.view().stale_until(clock::now())) else { return };
-        let asked = hub.with(ask_peers);
-        let answered = hub.until_reported(|core| have_answered(core, asked));
+        let asked = hub.with(Core::ask_peers);
+        let answered = hub.until_reported(|core| core.have_peers_answered(asked));
         let _ = tokio::time::timeout_at(until.into(), answered).await; // The peers may have died.
     }
 

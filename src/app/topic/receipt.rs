@@ -10,7 +10,7 @@ use thiserror::Error;
 use crate::{
     hub::Hub,
     id::{MessageId, Seq},
-    proto::{DelayedConfirmation, Ending, Fate, Level, Verdict},
+    proto::{Ending, Fate, Level, Verdict},
 };
 
 /// A handle to a published message, which reports what becomes of it. Cheap to clone.
@@ -102,7 +102,7 @@ impl Receipt {
         if self.is_of_dry_run() {
             return Some(Ending::Acknowledged);
         }
-        match self.hub.watch(|core| DelayedConfirmation::await_settled(core, self.id)).await {
+        match self.hub.watch(|core| core.await_settled(self.id)).await {
             Some(Verdict::Settled(ending)) => ending,
             _ => None,
         }

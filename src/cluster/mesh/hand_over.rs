@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use super::Mesh;
 use crate::{
     base::clock,
-    proto::{Core, Position, is_cut_off, linked_peers, unreplicated_count},
+    proto::{Core, Position},
 };
 
 /// How much a link must carry in one step to count as progress. Gossip and heartbeats stay far below that.
@@ -29,12 +29,12 @@ impl Mesh {
             core.begin_leaving();
             core.replica().applied().clone()
         });
-        let is_isolated = |core: &Core| is_cut_off(core, clock::now());
+        let is_isolated = |core: &Core| core.is_cut_off(clock::now());
         loop {
             let is_done = self.try_send_all(&applied, step).await;
             let is_in_doubt = |core: &Core| !is_done || is_isolated(core);
             let messages =
-                hub.read(|core| if is_in_doubt(core) { unreplicated_count(core) } else { 0 });
+                hub.read(|core| if is_in_doubt(core) { core.unreplicated_count() } else { 0 });
             if messages == 0 {
                 return 0;
             }
@@ -67,7 +67,7 @@ impl Mesh {
             let before = self.links();
             let is_done = |core: &Core| {
                 core.has_handed_over(applied)
-                    && (stalled_steps_left.is_none() || linked_peers(core) > 0)
+                    && (stalled_steps_left.is_none() || core.linked_peers() > 0)
             };
             if timeout(step, hub.until_reported(is_done)).await.is_ok() {
                 return true;

@@ -39,7 +39,7 @@ use crate::{
     },
     hub::Incident,
     id::NodeId,
-    proto::{Announcement, Core, Departure, MemberEvent, Roster, record_departure},
+    proto::{Announcement, Core, Departure, MemberEvent, Roster},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -352,7 +352,7 @@ impl MeshTask {
         let mut updating = std::pin::pin!(hub.with_core_yielding(|core, now| {
             act(core, now);
             for node in departed_nodes {
-                record_departure(core, node);
+                core.record_departure(node);
             }
         }));
         loop {

@@ -36,7 +36,7 @@ use crate::{
         event::{NAME_RULE, is_valid_name},
     },
     node::Node,
-    proto::{Durability, Level, linked_peers, wire::MAX_MESSAGE_BYTES},
+    proto::{Core, Durability, Level, wire::MAX_MESSAGE_BYTES},
     server::{ReceiveError, UploadPool, receive},
 };
 
@@ -139,7 +139,7 @@ pub(super) fn check_ready(node: &Node, hub: &Hub) -> Result<(), String> {
         return Err(why);
     }
     // Only the linked peers matter here, and not their snapshots.
-    let has_peer = || !hub.tasks().is_cancelled() && hub.read(linked_peers) > 0;
+    let has_peer = || !hub.tasks().is_cancelled() && hub.read(Core::linked_peers) > 0;
     if hub.is_leaving(node.client_tasks()) && !has_peer() {
         return Err("this node is stopping, and cannot hand messages on".to_owned());
     }

@@ -29,8 +29,8 @@ use crate::{
     hub::{AccessNews, Call, FanOutTarget, Load, fan_out, load::PeerLag},
     id::NodeId,
     proto::{
-        Budget, Copies, CoreEvent, Detachment, Lane, LeaseState, Memberships, NodeEvent, Position,
-        Posted, Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
+        Budget, CoreEvent, Detachment, Lane, LeaseState, Memberships, NodeEvent, Position, Posted,
+        Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
     },
 };
 
@@ -267,7 +267,7 @@ impl Hub {
         let value = self.run_under_lock(state, |state| {
             state.core.set_now(state.now);
             let is_corked = PushCork::is_on(self.id, state.now);
-            Copies::set_corked(&mut state.core, is_corked);
+            state.core.set_corked(is_corked);
             let value = act(state, state.now);
             state.collect_outputs(&mut work, &self.load);
             if !is_corked {

@@ -8,7 +8,7 @@ use tracing::warn;
 use crate::{
     base::{LogThrottle, clock},
     hub::{ActiveWarnings, Hub, LoadFigures},
-    proto::{LimitKind, NearLimit, is_cut_off},
+    proto::{LimitKind, NearLimit},
     report::WarningReport,
     store::StoreState,
 };
@@ -96,7 +96,7 @@ fn conditions(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
     let near = hub.with(|core, _| core.view().near_limits());
     let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
     let now = clock::now();
-    let is_cut_off = hub.read(|core| is_cut_off(core, now));
+    let is_cut_off = hub.read(|core| core.is_cut_off(now));
     let of_peers = hub.join_status().reachability().warnings(is_cut_off, now);
     near.chain(of_peers).chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
 }

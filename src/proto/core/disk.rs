@@ -66,7 +66,7 @@ impl Core {
         self.audiences.departures.clear(); // These sessions left before this node started.
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
-        ages::add(self, now, |id| replay.age_of(id), now);
+        self.age_loaded_messages(now, |id| replay.age_of(id), now);
         self.retire_dead_nodes(now); // A node in a crash loop does not live until its first sweep.
         if *self.replica.known() != Position::new() {
             self.sync.wait_for(Awaited::Peers, now);

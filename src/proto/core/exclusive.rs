@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Core, Refused, pauses::may_use_lease};
+use super::{Core, Refused};
 use crate::{
     id::MessageId,
     proto::{
@@ -111,7 +111,7 @@ impl Core {
     /// pause.
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
-            Some(_) if self.flight_recorder.now().is_some_and(|now| !may_use_lease(self, now)) => {
+            Some(_) if self.flight_recorder.now().is_some_and(|now| !self.may_use_lease(now)) => {
                 LeaseState::InDoubt
             }
             Some(rank) => LeaseState::Holding { epoch: rank.epoch(self.id) },
@@ -181,7 +181,7 @@ impl Core {
         if lease.pending_request_id().is_some() {
             self.exclusives.unanswered.insert(Arc::clone(name));
         }
-        let may_request = !self.leaving && may_use_lease(self, now);
+        let may_request = !self.leaving && self.may_use_lease(now);
         let is_reading = self.subscriptions.reading_from(key).is_some();
         if matches!(action, LeaseAction::Wait | LeaseAction::Request)
             && (is_reading || holder == LeaseHolder::Other)
@@ -292,7 +292,7 @@ impl Core {
         let is_final_report = self.leaving && handled != recorded.handled;
         let is_requested_alone = record.number < number;
         let has_won = !is_requested_alone || !self.peers.liveness.is_alone() && self.is_caught_up();
-        let may_request = !self.leaving && may_use_lease(self, now);
+        let may_request = !self.leaving && self.may_use_lease(now);
         let have_others_read_further = handled.merge(&recorded.ahead);
         if have_others_read_further {
             self.subscriptions.skip_to(key, handled.clone(), &self.replica);

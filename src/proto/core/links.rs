@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Core, DelayedConfirmation, Lane, PushScheduler, Takeover, disk::ages, pauses};
+use super::{Core, Lane, PushScheduler, Takeover};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -61,7 +61,7 @@ impl Core {
         if !grace_periods.is_empty() {
             self.peers.push_control(peer, Encoded::grace_periods(&grace_periods));
         }
-        DelayedConfirmation::handle_link_up(self, peer);
+        self.send_awaited_topics(peer);
         self.handle_live(peer, now);
         self.watches.handle_nodes(&self.peers);
     }
@@ -140,7 +140,7 @@ impl Core {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now);
         }
-        pauses::update_ledger_freshness(self, now);
+        self.update_ledger_freshness(now);
         let Some(peer_state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
             return; // It was still on its way when the link went down.
         };
@@ -148,9 +148,7 @@ impl Core {
         self.queues.note_news();
         match frame {
             Frame::Operation { id, op, encoded } => self.handle_op(id, op, encoded, now),
-            Frame::Awaits { topic, is_awaited } => {
-                DelayedConfirmation::handle_awaits(self, peer, topic, is_awaited)
-            }
+            Frame::Awaits { topic, is_awaited } => self.handle_awaits(peer, topic, is_awaited),
             Frame::Confirm => {
                 peer_state.confirmation_due = true;
                 self.peers.wake(Lane::Progress, Some(peer));
@@ -160,7 +158,7 @@ impl Core {
             Frame::Detour { to, from, frame } if to != self.id => {
                 self.peers.pass_on(peer, from, to, Encoded::detour(to, from, frame));
             }
-            Frame::Detour { from, frame, .. } => handle_detour(self, from, &frame, now),
+            Frame::Detour { from, frame, .. } => self.handle_detour(from, &frame, now),
             Frame::Report(report) => self.handle_report(peer, report, now),
             Frame::Pull { origin, from } => self.peers.handle_pull(peer, origin, from),
             Frame::Snapshot { number, index, part } => {
@@ -179,7 +177,7 @@ impl Core {
                 // A tick tells the cluster's running time. A version that sends it also reads compressed reports.
                 peer_state.report_lane.may_compress = true;
                 if let Some((loaded_at, missed)) = self.disk.uptime.handle_peer(tick, now) {
-                    ages::add(self, loaded_at, |_| missed, now);
+                    self.age_loaded_messages(loaded_at, |_| missed, now);
                 }
             }
             Frame::Goodbye => self.handle_node_lost(peer, Loss::Stopped, now),
@@ -467,18 +465,18 @@ impl Core {
         let is_missing = |(origin, next)| next > applied.get(origin) && !self.is_linked(origin);
         if have.iter().any(is_missing) { self.sweeps.soon(now) } else { self.schedule_trim(now) }
     }
-}
 
-/// Handles a frame of the live node `from` that a third node has passed on.
-///
-/// Only reports of stored operations and of read positions are accepted this way. Other frames are ignored.
-fn handle_detour(core: &mut Core, from: NodeId, frame: &Bytes, now: Instant) {
-    if !core.peers.liveness.is_live(from) {
-        return;
-    }
-    match Frame::decode(frame) {
-        Ok(Frame::Have(have)) => core.handle_have(from, have, now),
-        Ok(Frame::Report(report)) => core.handle_report(from, report, now),
-        _ => {}
+    /// Handles a frame of the live node `from` that a third node has passed on.
+    ///
+    /// Only reports of stored operations and of read positions are accepted this way. Other frames are ignored.
+    fn handle_detour(&mut self, from: NodeId, frame: &Bytes, now: Instant) {
+        if !self.peers.liveness.is_live(from) {
+            return;
+        }
+        match Frame::decode(frame) {
+            Ok(Frame::Have(have)) => self.handle_have(from, have, now),
+            Ok(Frame::Report(report)) => self.handle_report(from, report, now),
+            _ => {}
+        }
     }
 }

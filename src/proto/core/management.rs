@@ -7,10 +7,7 @@
 
 use std::time::Instant;
 
-use super::{
-    AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd,
-    reading::final_messages::unconfirmed_notices,
-};
+use super::{AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
     proto::{
@@ -123,7 +120,7 @@ impl Core {
         for (session, consequence) in dismissal.consequences(&self.replica) {
             if matches!(consequence, Consequence::Ends) {
                 let close = dismissal.close.clone();
-                let news = unconfirmed_notices(self, session);
+                let news = self.unconfirmed_notices(session);
                 self.queues.push(CoreEvent::Dismissing { session, close, news });
             }
             if by != self.id && self.replica.owner(session) != Some(self.id) {
@@ -208,26 +205,26 @@ impl Core {
     pub fn is_closed(&self, topic: &TopicName) -> bool {
         self.replica.closures().are_closed(topic)
     }
-}
 
-/// Asks all clients of a node to connect again, so that they pass the guards. The node has missed dismissals, and no
-/// peer remembers whom they concerned.
-pub(super) fn reconnect_all(core: &mut Core, now: Instant) {
-    for key in core.attachments.keys() {
-        core.ask_to_reconnect(key, now);
+    /// Asks all clients of this node to connect again, so that they pass the guards. The node has missed dismissals, and no
+    /// peer remembers whom they concerned.
+    pub(super) fn reconnect_all(&mut self, now: Instant) {
+        for key in self.attachments.keys() {
+            self.ask_to_reconnect(key, now);
+        }
+        self.queues.push(CoreEvent::DismissalsMissed);
     }
-    core.queues.push(CoreEvent::DismissalsMissed);
-}
 
-/// Reports to the hub which dismissal (a withdrawal of access) has ended a session whose client is connected here, if
-/// there is one. It is looked up in the replicated records, because a node that catches up by a snapshot never sees the
-/// dismissal's operation.
-pub(super) fn report_dismissal(core: &mut Core, session: &SessionRecord, reason: CloseReason) {
-    let attachment = core.attachment_of(session.id);
-    if attachment.is_some()
-        && let Some((dismissal, at)) =
-            Dismissal::latest_that_ended(session, reason, core.replica.records())
-    {
-        core.queues.push(CoreEvent::DismissedBefore { dismissal, at, attachment });
+    /// Reports to the hub which dismissal (a withdrawal of access) has ended a session whose client is connected here, if
+    /// there is one. It is looked up in the replicated records, because a node that catches up by a snapshot never sees the
+    /// dismissal's operation.
+    pub(super) fn report_dismissal(&mut self, session: &SessionRecord, reason: CloseReason) {
+        let attachment = self.attachment_of(session.id);
+        if attachment.is_some()
+            && let Some((dismissal, at)) =
+                Dismissal::latest_that_ended(session, reason, self.replica.records())
+        {
+            self.queues.push(CoreEvent::DismissedBefore { dismissal, at, attachment });
+        }
     }
 }

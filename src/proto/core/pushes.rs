@@ -12,6 +12,8 @@ pub(super) mod session_end;
 use std::time::Instant;
 
 use super::{AttachmentKey, Core, PushScheduler, Refused, check_message};
+#[cfg(feature = "node")]
+use crate::proto::pushing::confirmation_batching::ConfirmationBatching;
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
@@ -282,19 +284,16 @@ impl Core {
     pub fn lacks_peers(&self) -> bool {
         matches!(self.limits.durability, Durability::Strict(wanted) if self.peers.liveness.live().len() < wanted)
     }
-}
 
-#[cfg(feature = "node")]
-impl crate::proto::ConfirmationBatching {
-    pub(crate) fn of(core: &Core) -> &Self {
-        &core.pushes.confirmations
+    /// Returns the rules by which this node batches its requests for confirmations.
+    #[cfg(feature = "node")]
+    pub(crate) fn confirmation_batching(&self) -> &ConfirmationBatching {
+        &self.pushes.confirmations
     }
-}
 
-#[cfg(feature = "node")]
-impl crate::proto::Copies {
     /// Sets whether further operations of the same push are expected. Meanwhile, the driver leaves the lanes in the outputs.
-    pub(crate) fn set_corked(core: &mut Core, is_corked: bool) {
-        core.peers.set_corked(is_corked);
+    #[cfg(feature = "node")]
+    pub(crate) fn set_corked(&mut self, is_corked: bool) {
+        self.peers.set_corked(is_corked);
     }
 }

@@ -11,9 +11,7 @@ pub(super) mod memberships;
 
 use std::time::{Duration, Instant};
 
-use super::{
-    Attached, AttachmentKey, Core, CoreEvent, DelayedConfirmation, Ended, SessionEvent, Takeover,
-};
+use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, SessionEvent, Takeover};
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
@@ -73,7 +71,7 @@ impl Core {
                 let event = || NodeEvent::Gap { session, topic: gap.topic.clone() };
                 self.replica.topics_mut().ledger.events.tell(event);
             }
-            batch.hurry = DelayedConfirmation::take_confirmation_request(self, key, batch);
+            batch.hurry = self.take_confirmation_request(key, batch);
             if !skipped.is_empty() {
                 self.handle_acknowledged(session, skipped);
             }
@@ -385,21 +383,21 @@ impl Core {
             self.attachments.follow(session, key, self.replica.topics());
         }
     }
-}
 
-/// Returns whether the client of an attachment has yet to confirm a mark.
-#[cfg(feature = "node")]
-pub(crate) fn is_unconfirmed(core: &Core, key: AttachmentKey, mark: Mark) -> bool {
-    core.attachments.get(key).is_some_and(|attachment| attachment.awaits(mark))
-}
+    /// Returns whether the client of an attachment has yet to confirm a mark.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_unconfirmed(&self, key: AttachmentKey, mark: Mark) -> bool {
+        self.attachments.get(key).is_some_and(|attachment| attachment.awaits(mark))
+    }
 
-/// Sets whether an attachment's fleeting messages stay in their queue, where newer ones replace them. Wakes the
-/// attachment when it may read those that have waited.
-#[cfg(feature = "node")]
-pub(crate) fn hold_fleeting(core: &mut Core, key: AttachmentKey, is_held: bool) {
-    let Some(attachment) = core.attachments.get_mut(key) else { return };
-    attachment.holds_fleeting = is_held;
-    if !is_held && !attachment.fleeting.is_empty() {
-        core.attachments.wake(key);
+    /// Sets whether an attachment's fleeting messages stay in their queue, where newer ones replace them. Wakes the
+    /// attachment when it may read those that have waited.
+    #[cfg(feature = "node")]
+    pub(crate) fn hold_fleeting(&mut self, key: AttachmentKey, is_held: bool) {
+        let Some(attachment) = self.attachments.get_mut(key) else { return };
+        attachment.holds_fleeting = is_held;
+        if !is_held && !attachment.fleeting.is_empty() {
+            self.attachments.wake(key);
+        }
     }
 }

@@ -6,6 +6,8 @@
 use std::{ops::RangeBounds, time::Instant};
 
 use super::Core;
+#[cfg(feature = "node")]
+use crate::proto::replication::peer::ReportLane;
 use crate::{
     id::{NodeId, SessionId},
     proto::{TopicKey, progress::Report},
@@ -136,11 +138,10 @@ impl Core {
             self.disk.note_progress(topic);
         }
     }
-}
 
-#[cfg(feature = "node")]
-impl crate::proto::ReportLane {
-    pub(crate) fn to(core: &mut Core, peer: NodeId) -> Option<&mut Self> {
-        Some(&mut core.peers.get_mut(peer)?.report_lane)
+    /// Returns the state of the lane that carries reports to `peer`.
+    #[cfg(feature = "node")]
+    pub(crate) fn report_lane_mut(&mut self, peer: NodeId) -> Option<&mut ReportLane> {
+        Some(&mut self.peers.get_mut(peer)?.report_lane)
     }
 }

@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, DelayedConfirmation, PushScheduler, SessionEnd, Takeover};
+use super::{Core, CoreEvent, PushScheduler, SessionEnd, Takeover};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -282,7 +282,7 @@ impl Core {
         self.peers.begin_detours(&topics_to_report, &self.replica);
         self.watch_strangers(now);
         self.announce_needs();
-        DelayedConfirmation::announce_unawaited_topics(self);
+        self.announce_unawaited_topics();
         self.wake_throttled_clients(now);
         if self.orphans.due().is_none() {
             self.adopt_orphans(now);

@@ -24,6 +24,24 @@ impl Core {
             timer.run(self, now);
         }
     }
+
+    /// Closes up to `at_once` sessions whose deadlines have passed. A node that has lost most of its peers extends the
+    /// deadlines instead, because the clients may be on the other side of a partition. Sessions that the application has
+    /// ended get no extension.
+    fn expire_sessions(&mut self, now: Instant) {
+        for _ in 0..self.limits.at_once.get() {
+            let Some(session) = self.deadlines.pop_due(now) else { break };
+            let spared_until =
+                self.sync.minority.expiry_suspended_until(self.peers.liveness.live().len(), now);
+            match spared_until.filter(|_| !self.replica.is_ended(session)) {
+                Some(until) => {
+                    let latest = now + self.limits.session_kept.max(SWEEP_SOON);
+                    self.deadlines.set(session, until.min(latest));
+                }
+                None => self.close_abandoned(session, now),
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +96,7 @@ impl Timer {
     fn run(self, core: &mut Core, now: Instant) {
         match self {
             Self::ScheduledMessages => core.publish_due(now),
-            Self::SessionExpiry => expire_sessions(core, now),
+            Self::SessionExpiry => core.expire_sessions(now),
             Self::Fences => PushScheduler::advance_due(core, now),
             Self::Presence => {
                 core.audiences.expire(now);
@@ -96,24 +114,6 @@ impl Timer {
                     core.sweep(now);
                 }
             }
-        }
-    }
-}
-
-/// Closes up to `at_once` sessions whose deadlines have passed. A node that has lost most of its peers extends the
-/// deadlines instead, because the clients may be on the other side of a partition. Sessions that the application has
-/// ended get no extension.
-fn expire_sessions(core: &mut Core, now: Instant) {
-    for _ in 0..core.limits.at_once.get() {
-        let Some(session) = core.deadlines.pop_due(now) else { break };
-        let spared_until =
-            core.sync.minority.expiry_suspended_until(core.peers.liveness.live().len(), now);
-        match spared_until.filter(|_| !core.replica.is_ended(session)) {
-            Some(until) => {
-                let latest = now + core.limits.session_kept.max(SWEEP_SOON);
-                core.deadlines.set(session, until.min(latest));
-            }
-            None => core.close_abandoned(session, now),
         }
     }
 }

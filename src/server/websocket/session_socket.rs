@@ -40,7 +40,7 @@ use crate::{
     hub::{Call, MailboxFull, PushCork, WantedMark},
     id::{MessageId, PushKey, TopicName},
     message::Message,
-    proto::{Batch, Close, CloseCode, DelayedConfirmation, Detachment, Mark, Position, Push},
+    proto::{Batch, Close, CloseCode, Detachment, Mark, Position, Push},
     server::{
         Feed, Greeting, Incoming, Negotiation, Socket, SocketError,
         encoding::dialect::{Decoded, Dialect, POSTMAN_MARK_WITHIN},
@@ -142,7 +142,7 @@ pub(in crate::server) fn serve<IO: Io>(
     debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
     let (hub, key) = (Arc::clone(feed.hub()), feed.key());
     if dialect.allows_delayed_marks {
-        hub.with(|core, _| DelayedConfirmation::allow(core, key));
+        hub.with(|core, _| core.allow_delayed_confirmation(key));
     }
     let protocol = SessionProtocol {
         prompt_marks_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },

@@ -169,7 +169,7 @@ impl Core {
         let sole_origin = None; // The snapshot may have advanced any journal.
         self.handle_operations_applied(sole_origin, now);
         self.subscriptions.handle_restored(applied_before, &self.replica);
-        super::ages::drop_expired(self, now);
+        self.drop_expired_messages(now);
         self.retire_dead_nodes(now);
         // Peers may be waiting for this node's snapshot and progress reports, which were not sent during the
         // restore.

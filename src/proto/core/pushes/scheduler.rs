@@ -15,7 +15,7 @@ use crate::{
     message::Message,
     proto::{
         Core, CoreEvent, Op, OpenPush, Parting,
-        core::{SessionEnd, pauses::freshness},
+        core::SessionEnd,
         pushing::{
             fence::{Fence, Missing},
             runner::Runner,
@@ -140,7 +140,7 @@ impl<'a> PushScheduler<'a> {
     /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so while this node is
     /// not [current](Freshness), until all peers have answered for that session.
     pub(in crate::proto::core) fn is_in_doubt(&mut self, now: Instant) -> bool {
-        if freshness(self.core, now) == Freshness::Current {
+        if self.core.freshness(now) == Freshness::Current {
             return false;
         }
         self.core.check_pause(now); // No answer from before a pause counts.

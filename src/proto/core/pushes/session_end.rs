@@ -25,7 +25,7 @@ use crate::{
     id::{PushKey, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold,
-        core::{Core, Ended, Takeover, management},
+        core::{Core, Ended, Takeover},
         sessions::attributes::{DONE, ENDED},
     },
 };
@@ -193,7 +193,7 @@ impl<'a> SessionEnd<'a> {
             core.replica.session(*session).filter(|_| core.replica.is_ended(*session));
         let Some(ended_session) = ended_session.cloned() else { return };
         core.read_final_messages(*session);
-        management::report_dismissal(core, &ended_session, CloseReason::Application);
+        core.report_dismissal(&ended_session, CloseReason::Application);
         core.end_attachment(*session, Ended::Closed(CloseReason::Application));
         core.pushes.note_ended(*session);
         if ended_session.claim.node != core.id {

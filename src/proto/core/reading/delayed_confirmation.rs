@@ -1,4 +1,4 @@
-//! [`DelayedConfirmation`]: when a client may leave messages unconfirmed for some seconds.
+//! When a client may leave messages unconfirmed for some seconds.
 //!
 //! A confirmation costs a client and its node more than the message. So a client that skips duplicates by itself is
 //! asked for one only now and then. It is asked promptly whenever somebody could notice the difference:
@@ -23,15 +23,11 @@ const MARGIN: Duration = Duration::from_secs(90);
 /// For how many topics a peer's receipts are known. Beyond that, all topics count as awaited until its next link.
 const MAX_AWAITED: usize = 1 << 20;
 
-/// The rules for clients that may delay their confirmations.
-#[derive(Debug)]
-pub(crate) struct DelayedConfirmation;
-
-impl DelayedConfirmation {
+impl Core {
     /// Lets an attachment's client delay its confirmations. Its batches then say when it must [confirm
     /// promptly](Batch::hurry).
-    pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
-        if let Some(attachment) = core.attachments.get_mut(key) {
+    pub(crate) fn allow_delayed_confirmation(&mut self, key: AttachmentKey) {
+        if let Some(attachment) = self.attachments.get_mut(key) {
             attachment.allow_delayed_confirmation();
         }
     }
@@ -39,29 +35,29 @@ impl DelayedConfirmation {
     /// Starts a watch that reports when a message is settled: all recipients have acknowledged it, or it was dropped.
     /// Returns the key of the watch. For the first such watch in a topic, all nodes are told to ask the topic's clients
     /// for prompt confirmations.
-    pub(crate) fn await_settled(core: &mut Core, id: MessageId) -> WatchKey {
-        let key = core.watch_settled(id);
-        if let Some(topic) = core.watches.count_as_receipt(key, core.replica.topics()) {
+    pub(crate) fn await_settled(&mut self, id: MessageId) -> WatchKey {
+        let key = self.watch_settled(id);
+        if let Some(topic) = self.watches.count_as_receipt(key, self.replica.topics()) {
             let is_awaited = true;
-            Self::announce_awaited_topic(core, &topic, is_awaited);
-            Self::wake(core, &topic);
+            self.announce_awaited_topic(&topic, is_awaited);
+            self.wake_readers_by_name(&topic);
         }
         key
     }
 
     /// Reports to the peers for which topics no receipt waits any more.
-    pub(in crate::proto::core) fn announce_unawaited_topics(core: &mut Core) {
-        for topic in core.watches.take_unawaited() {
+    pub(in crate::proto::core) fn announce_unawaited_topics(&mut self) {
+        for topic in self.watches.take_unawaited() {
             let is_awaited = false;
-            Self::announce_awaited_topic(core, &topic, is_awaited);
+            self.announce_awaited_topic(&topic, is_awaited);
         }
     }
 
     /// Sends a newly linked peer the topics in which receipts of this node wait.
-    pub(in crate::proto::core) fn handle_link_up(core: &mut Core, peer: NodeId) {
-        core.peers.push_control(peer, Encoded::awaits(None, false));
-        for topic in core.watches.awaited.keys() {
-            core.peers.push_control(peer, Encoded::awaits(Some(topic), true));
+    pub(in crate::proto::core) fn send_awaited_topics(&mut self, peer: NodeId) {
+        self.peers.push_control(peer, Encoded::awaits(None, false));
+        for topic in self.watches.awaited.keys() {
+            self.peers.push_control(peer, Encoded::awaits(Some(topic), true));
         }
     }
 
@@ -69,18 +65,18 @@ impl DelayedConfirmation {
     /// promptly. Without a topic, the peer starts an empty list. If its list grows too long, it becomes `None`, which
     /// means that all topics count as awaited.
     pub(in crate::proto::core) fn handle_awaits(
-        core: &mut Core,
+        &mut self,
         peer: NodeId,
         topic: Option<TopicName>,
         is_awaited: bool,
     ) {
-        let Some(peer) = core.peers.get_mut(peer) else { return };
+        let Some(peer) = self.peers.get_mut(peer) else { return };
         match (topic, &mut peer.awaits) {
             (None, awaits) => *awaits = Some(Default::default()),
             (Some(topic), Some(awaits)) if !is_awaited => drop(awaits.remove(&topic)),
             (Some(topic), Some(awaits)) if awaits.len() < MAX_AWAITED => {
                 awaits.insert(topic.clone());
-                Self::wake(core, &topic);
+                self.wake_readers_by_name(&topic);
             }
             (Some(_), awaits) => *awaits = None,
         }
@@ -92,20 +88,20 @@ impl DelayedConfirmation {
     /// Only a client that may delay its confirmations is asked. The reason is a gap or a private message in the batch,
     /// a topic that the session is leaving, or a topic whose confirmations are urgent.
     pub(in crate::proto::core) fn take_confirmation_request(
-        core: &mut Core,
+        &mut self,
         key: AttachmentKey,
         batch: &Batch,
     ) -> bool {
-        let is_due = core.attachments.get(key).is_some_and(|attachment| {
+        let is_due = self.attachments.get(key).is_some_and(|attachment| {
             let may_delay = attachment.is_patient();
             may_delay
                 && (!batch.gaps.is_empty()
                     || batch.entries.iter().any(|entry| entry.topic().private_session().is_some())
                     || attachment.is_leaving_any()
-                    || Self::needs_prompt_confirmation(core, attachment.topics()))
+                    || self.needs_prompt_confirmation(attachment.topics()))
         });
         // `hurry` records the request, and returns false if there is nothing to confirm.
-        is_due && core.attachments.get_mut(key).is_some_and(|attachment| attachment.hurry())
+        is_due && self.attachments.get_mut(key).is_some_and(|attachment| attachment.hurry())
     }
 
     /// Returns whether the readers of any of these topics must confirm promptly.
@@ -113,11 +109,11 @@ impl DelayedConfirmation {
     /// They must if the logs use more than half of their memory, or if unread messages may expire before an absent
     /// session does. They also must if a topic's log is filling up, or if a receipt on any node waits for its messages.
     pub(in crate::proto::core) fn needs_prompt_confirmation(
-        core: &Core,
+        &self,
         mut keys: impl Iterator<Item = TopicKey>,
     ) -> bool {
-        let Core { limits, watches, peers, .. } = core;
-        let topics = core.replica.topics();
+        let Self { limits, watches, peers, .. } = self;
+        let topics = self.replica.topics();
         let is_awaited = |name| {
             let mut linked = peers.iter().filter(|(_, peer)| peer.linked);
             watches.awaited.contains_key(name)
@@ -132,15 +128,15 @@ impl DelayedConfirmation {
             })
     }
 
-    fn announce_awaited_topic(core: &mut Core, topic: &TopicName, is_awaited: bool) {
-        for peer in core.peers.linked() {
-            core.peers.push_control(peer, Encoded::awaits(Some(topic), is_awaited));
+    fn announce_awaited_topic(&mut self, topic: &TopicName, is_awaited: bool) {
+        for peer in self.peers.linked() {
+            self.peers.push_control(peer, Encoded::awaits(Some(topic), is_awaited));
         }
     }
 
-    fn wake(core: &mut Core, topic: &TopicName) {
-        if let Some(topic) = core.replica.topics().find(topic) {
-            core.attachments.wake_readers(topic);
+    fn wake_readers_by_name(&mut self, topic: &TopicName) {
+        if let Some(topic) = self.replica.topics().find(topic) {
+            self.attachments.wake_readers(topic);
         }
     }
 }

@@ -72,19 +72,20 @@ impl Core {
             self.queues.push(CoreEvent::LastWords { key, batch });
         }
     }
-}
 
-/// Returns the notices about a session's pushes and channels that its client has not confirmed.
-pub(in crate::proto::core) fn unconfirmed_notices(
-    core: &Core,
-    session: SessionId,
-) -> Vec<Arc<Entry>> {
-    let Some(private_topic) = core.replica.topics().by_name(&TopicName::private(session)) else {
-        return Vec::new();
-    };
-    let confirmed = private_topic.settled().unwrap_or_default();
-    let is_unconfirmed_notice = |entry: &&Arc<Entry>| {
-        !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| cause.key.is_news())
-    };
-    private_topic.log.iter().filter(is_unconfirmed_notice).cloned().collect()
+    /// Returns the notices about a session's pushes and channels that its client has not confirmed.
+    pub(in crate::proto::core) fn unconfirmed_notices(
+        &self,
+        session: SessionId,
+    ) -> Vec<Arc<Entry>> {
+        let Some(private_topic) = self.replica.topics().by_name(&TopicName::private(session))
+        else {
+            return Vec::new();
+        };
+        let confirmed = private_topic.settled().unwrap_or_default();
+        let is_unconfirmed_notice = |entry: &&Arc<Entry>| {
+            !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| cause.key.is_news())
+        };
+        private_topic.log.iter().filter(is_unconfirmed_notice).cloned().collect()
+    }
 }

@@ -1,4 +1,4 @@
-//! [`GracefulDisconnect`]: how a node ends the working connection of a client that reports no position.
+//! How a node ends the working connection of a client that reports no position.
 //!
 //! Such a client would get its last messages again. So its attachment outlasts the request to reconnect, until the
 //! driver has evidence of what has arrived. That is a pong, or the next poll. A streamed response has none: a client
@@ -7,21 +7,17 @@
 
 use crate::proto::{AttachmentKey, Core};
 
-/// The rules for clients that are asked to reconnect.
-#[derive(Debug)]
-pub(crate) struct GracefulDisconnect;
-
-impl GracefulDisconnect {
+impl Core {
     /// Leaves it to the driver to detach a client that is asked to connect again.
-    pub(crate) fn allow(core: &mut Core, key: AttachmentKey) {
-        if let Some(attachment) = core.attachments.get_mut(key) {
+    pub(crate) fn allow_graceful_disconnect(&mut self, key: AttachmentKey) {
+        if let Some(attachment) = self.attachments.get_mut(key) {
             attachment.disconnects_gracefully = true;
         }
     }
 
     /// Returns whether an attachment's client has got a whole response, and has not come back yet.
-    pub(crate) fn is_awaited(core: &Core, key: AttachmentKey) -> bool {
-        core.attachments
+    pub(crate) fn awaits_next_poll(&self, key: AttachmentKey) -> bool {
+        self.attachments
             .get(key)
             .is_some_and(|attachment| attachment.disconnects_gracefully && attachment.away)
     }

@@ -15,10 +15,7 @@
 
 use std::time::Instant;
 
-use crate::proto::{
-    AttachmentKey, LiveTopic, Loan, TopicKey,
-    core::{Core, DelayedConfirmation},
-};
+use crate::proto::{AttachmentKey, LiveTopic, Loan, TopicKey, core::Core};
 
 impl Core {
     /// Returns the topic to which an attachment should be lent: the only one from which it has read lately.
@@ -69,8 +66,8 @@ impl Core {
     /// confirm promptly, the core takes all readers back instead.
     pub fn supply<W: Clone>(&mut self, live: &mut LiveTopic<W>, now: Instant) -> Vec<W> {
         let log = self.replica.topics().try_get(live.topic).map(|topic| &topic.log);
-        let must_hurry = live.has_delaying_reader
-            && DelayedConfirmation::needs_prompt_confirmation(self, [live.topic].into_iter());
+        let must_hurry =
+            live.has_delaying_reader && self.needs_prompt_confirmation([live.topic].into_iter());
         if let Some(log) = log.filter(|log| !must_hurry && live.can_append(log)) {
             self.flight_recorder.set_now(now);
             let has_grown = live.append(log, now, self.flight_recorder.micros());

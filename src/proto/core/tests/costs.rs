@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     id::PushKey,
-    proto::{LiveTopic, Push, Selection, StartAt, core::DelayedConfirmation},
+    proto::{LiveTopic, Push, Selection, StartAt},
 };
 
 const MESSAGES: usize = 200;
@@ -283,7 +283,7 @@ fn a_client_confirms_promptly_exactly_while_a_receipt_waits() {
                 assert!(!nodes.get(1).read(key, ALL).hurry, "seed {seed}");
             }
             if dice.below(2) == 0 {
-                let watch = DelayedConfirmation::await_settled(nodes.get(publisher), id);
+                let watch = nodes.get(publisher).await_settled(id);
                 if dice.below(3) == 0 {
                     let relinked = nodes.cores.pop_last().unwrap().1;
                     nodes.add(relinked);
@@ -325,7 +325,7 @@ fn a_filling_topic_or_an_earlier_version_makes_even_a_lent_reader_confirm_prompt
 
 fn patient_client(nodes: &mut Nodes) -> AttachmentKey {
     let key = nodes.attach(1);
-    DelayedConfirmation::allow(nodes.get(1), key);
+    nodes.get(1).allow_delayed_confirmation(key);
     let now = nodes.now;
     nodes.get(1).join(session(), &topic(), now).unwrap();
     nodes.settle();
