@@ -46,7 +46,7 @@ use crate::{
     cluster::{Mesh, SeatDenial},
     hub::{Hub, InvalidPattern, StoreWriter},
     id::{InvalidTopicName, MessageId, NodeId},
-    proto::{Accounting, Close, CloseCode, PushScheduler},
+    proto::{Accounting, Close, CloseCode},
     server::{ConnectionLimit, Server, service::NodeService},
     store::{Recovered, StoreState},
 };
@@ -324,7 +324,7 @@ impl Node {
             // still be running when the session's next node begins it too.
             let stop_beginning_pushes = async {
                 tokio::time::sleep(SHUTDOWN_STEP / 2).await;
-                hub.with(|core, _| PushScheduler::stop(core));
+                hub.with(|core, _| core.stop_beginning_pushes());
                 std::future::pending().await
             };
             tokio::select! {

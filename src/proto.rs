@@ -50,8 +50,6 @@ mod tools;
 pub mod wire;
 
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
-#[cfg(feature = "node")]
-pub(crate) use core::{Memberships, PushScheduler, SessionEnd};
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
     schedules::Scheduled,

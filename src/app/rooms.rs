@@ -24,10 +24,7 @@ use crate::{
     base::clock,
     id::{SessionId, TopicName},
     message::Message,
-    proto::{
-        Close, CloseCode, CloseReason, Core, Detachment, Memberships, Position, Refused,
-        SessionState,
-    },
+    proto::{Close, CloseCode, CloseReason, Core, Detachment, Position, Refused, SessionState},
 };
 
 /// The attribute with the rooms of a session.
@@ -456,7 +453,7 @@ impl<'a> Room<'a> {
                 let from = replay_start(core, topic, since);
                 core.resume_at(session, topic, &from);
             }
-            Memberships::of(core, session).add(topic, now)
+            core.join_for_application(session, topic, now)
         });
         Ok(joined.map_err(crate::JoinError::from)?)
     }

@@ -40,7 +40,7 @@ use crate::{
         RefusedClient, Requester, RouteGuards, SocketQueue,
     },
     id::{Principal, SessionId, TopicName},
-    proto::{Attached, Memberships, SessionRecord, wire::channels::OWN_USER},
+    proto::{Attached, SessionRecord, wire::channels::OWN_USER},
 };
 #[cfg(feature = "socketio")]
 use crate::{
@@ -290,7 +290,7 @@ impl Application for Routes {
         if names_topics
             && directory.requesters.insert(id, &mailbox, permit.requester()) == UserClaims::Changed
         {
-            for topic in hub.with(|core, _| Memberships::of(core, id).hold_all()) {
+            for topic in hub.with(|core, _| core.hold_chosen_topics(id)) {
                 let first_answer_signal = None;
                 directory.spawn_reauthorization(id, topic, first_answer_signal);
             }

@@ -26,7 +26,7 @@ use crate::{
     },
     id::{Cause, InvalidTopicName, NodeId, Principal, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
-    proto::{Attributes, Close, Core, Memberships, Person, Recipients, Refused},
+    proto::{Attributes, Close, Core, Person, Recipients, Refused},
 };
 
 /// A client's session. Cheap to clone: a clone is the same session.
@@ -225,7 +225,7 @@ impl Session {
     pub async fn join(&self, topic: &str) -> Result<(), JoinError> {
         self.warn_if_slash_missing(topic);
         let topic = TopicName::parse(topic)?;
-        Ok(self.hub().effect(|core, now| Memberships::of(core, self.inner.id).add(&topic, now))?)
+        Ok(self.hub().effect(|core, now| core.join_for_application(self.inner.id, &topic, now))?)
     }
 
     /// Removes this session from a topic. The client still gets what was published before. If the topic is one

@@ -14,9 +14,7 @@ use tracing::{Span, error, info, warn};
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
-    proto::{
-        Close, CloseCode, Core, MemberState, Pace, PushScheduler, Roster, wire::channels::Envelope,
-    },
+    proto::{Close, CloseCode, Core, MemberState, Pace, Roster, wire::channels::Envelope},
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -189,13 +187,13 @@ impl Node {
     async fn finish_pushes(&self, end: Instant) {
         let hub = &self.inner.hub;
         let until_idle = async || {
-            while hub.runs() > 0 || hub.read(PushScheduler::any_waits) {
+            while hub.runs() > 0 || hub.read(Core::has_waiting_sessions) {
                 hub.until_no_runs().await;
-                hub.until(|| !hub.read(PushScheduler::any_waits)).await;
+                hub.until(|| !hub.read(Core::has_waiting_sessions)).await;
             }
         };
         let _ = timeout_at((end - MIN_FINISH_TIMEOUT).into(), until_idle()).await;
-        hub.with(|core, _| PushScheduler::stop(core));
+        hub.with(|core, _| core.stop_beginning_pushes());
         let _ = timeout_at(end.into(), until_idle()).await; // The shutdown warns of what is left.
     }
 

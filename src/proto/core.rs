@@ -75,9 +75,6 @@ use crate::{
 };
 use disk::restoration::Restoration;
 use outputs::Queues;
-pub(crate) use pushes::{scheduler::PushScheduler, session_end::SessionEnd};
-pub(crate) use reading::memberships::Memberships;
-use takeover::Takeover;
 
 use super::limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
@@ -300,16 +297,11 @@ impl Core {
         }
     }
 
-    /// Ends a session at once, wherever it is. Its open pushes are dropped. Harmless if it has ended already.
-    pub fn close(&mut self, session: SessionId, reason: CloseReason, now: Instant) {
-        SessionEnd::of(self, session).close(reason, now);
-    }
-
     /// Ends a session at its client's request, once its pushes are handled. Does nothing if the attachment `key`
     /// has ended, for example because a newer one replaced it.
     pub fn close_from(&mut self, key: AttachmentKey, now: Instant) {
         if let Some(session) = self.session_of(key) {
-            SessionEnd::of(self, session).close_for_client(now);
+            self.close_for_client(session, now);
         }
     }
 
@@ -324,7 +316,7 @@ impl Core {
         topic: &TopicName,
         now: Instant,
     ) -> Result<(), Refused> {
-        Memberships::of(self, session).add_as(topic, Choice::UNRECORDED, now)
+        self.join_as(session, topic, Choice::UNRECORDED, now)
     }
 
     /// Makes a session leave a topic. It still gets what was published before.
@@ -338,7 +330,7 @@ impl Core {
         topic: &TopicName,
         now: Instant,
     ) -> Result<(), Refused> {
-        Memberships::of(self, session).leave(topic, LEFT, now)
+        self.leave_with_reason(session, topic, LEFT, now)
     }
 
     /// Sets the flight recorder's timestamp for the next events. The methods that read and
@@ -452,7 +444,7 @@ impl Core {
                 self.pushes.note_answer(session, key, message);
             }
             Change::ChannelChanged { session, topic, is_open, by } => {
-                Memberships::of(self, session).handle_channel(topic, is_open, by);
+                self.handle_channel_changed(session, topic, is_open, by);
             }
             Change::Claimed { session, lost } => {
                 for topic in self.replica.topics_of(session).to_vec() {
@@ -460,18 +452,18 @@ impl Core {
                 }
                 if lost == Some(self.id) {
                     self.record_claim_lost(session);
-                    Takeover::of(self, session).handle_lost_claim(now);
+                    self.handle_lost_claim(session, now);
                 }
             }
             Change::Closed { session, owner, reason, topics } => {
                 let (id, claim) = (session.id, session.claim);
                 self.handle_closed(session, owner, reason, topics);
                 if claim.node == self.id {
-                    SessionEnd::of(self, id).repeat_foreign_close(now);
+                    self.repeat_foreign_close(id, now);
                 }
             }
-            Change::AttributesChanged(session) => SessionEnd::of(self, session).check(now),
-            Change::CloseDeferred(session) => SessionEnd::of(self, session).finish_pushes(now),
+            Change::AttributesChanged(session) => self.check_session_end(session, now),
+            Change::CloseDeferred(session) => self.continue_deferred_close(session, now),
             Change::DecisionsMissed => self.reconnect_all(now),
             Change::Detached(_) => {}
             Change::Dismissed { dismissal, by } => self.handle_dismissal(dismissal, by, now),
@@ -482,10 +474,8 @@ impl Core {
             Change::Missing { topic, before } => {
                 self.subscriptions.handle_missing(&topic, &before);
             }
-            Change::Pushed { session, key } => {
-                PushScheduler::of(self, session).handle_accepted(&key, now)
-            }
-            Change::RunEnded(session) => PushScheduler::of(self, session).advance(now),
+            Change::Pushed { session, key } => self.handle_push_accepted(session, &key, now),
+            Change::RunEnded(session) => self.advance_wait(session, now),
             Change::RecordSet(name) => self.handle_record(&name, now),
             Change::Resumed(topic) => self.handle_resumed(&topic, now),
             Change::RetiredElsewhere => self.retire_dead_nodes(now),

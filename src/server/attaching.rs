@@ -18,7 +18,7 @@ use crate::{
     base::{Tasks, clock, logging::debug},
     hub::{AccessPermit, Application, Call, Hub, connection::Transport},
     id::{SessionId, TopicName},
-    proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Memberships, Parting, Position},
+    proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Parting, Position},
 };
 
 /// How long a returning client may have to wait for its session. A dead node is noticed sooner than
@@ -169,11 +169,10 @@ fn resume(
     core.resume_at(session, path, position);
     // Event streams and gRPC are acknowledged by a timeout, so the client's own position is more reliable.
     let is_event_stream = negotiation.uses(Transport::EventStream) && !negotiation.postman;
-    if is_event_stream || negotiation.uses(Transport::Grpc) {
-        let mut memberships = Memberships::of(core, session);
-        if let Some(gap) = memberships.rewind(path, position) {
-            memberships.deliver_gap(gap);
-        }
+    if (is_event_stream || negotiation.uses(Transport::Grpc))
+        && let Some(gap) = core.rewind_reader(session, path, position)
+    {
+        core.deliver_gap(session, gap);
     }
 }
 

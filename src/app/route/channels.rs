@@ -30,8 +30,7 @@ use crate::{
     message::Message,
     message::refusal::code,
     proto::{
-        AttachmentKey, Choice, Close, Core, Memberships, Position, PushScheduler, Recipients,
-        SessionState,
+        AttachmentKey, Choice, Close, Core, Position, Recipients, SessionState,
         wire::channels::{
             ATTRIBUTE, OWN_USER, Outcome, PLAIN, PlannedPage, Request, USERS, WITH_PRESENCE, Wanted,
         },
@@ -77,7 +76,7 @@ impl BoundSession {
         });
         leave_result?;
         let is_ready = self.try_wait_for_ready().await;
-        let earlier_push = hub.read(|core| PushScheduler::last_before(core, id, &question));
+        let earlier_push = hub.read(|core| core.last_push_before(id, &question));
         let deciding =
             subscribe.iter().map(|wanted| self.outcome_of(wanted, is_ready, earlier_push.as_ref()));
         let outcomes: Vec<_> =
@@ -115,8 +114,7 @@ impl BoundSession {
             let _ = timeout(ANSWERED_WITHIN, hub.until(|| !hub.read(is_answering))).await;
             let reason = refusal.encode();
             // This fails only if the node is leaving.
-            let _ = hub
-                .with(|core, now| Memberships::of(core, id).withdraw(&topic, Some(&reason), now));
+            let _ = hub.with(|core, now| core.withdraw_choice(id, &topic, Some(&reason), now));
         });
     }
 
@@ -337,7 +335,7 @@ impl BoundSession {
             }
             join(core, id, (topic, choice), wanted, &mut outcome, now)?;
             if let Some(key) = key {
-                Memberships::of(core, id).agree(key, topic); // Lets this connection read the topic.
+                core.admit(key, topic); // Lets this connection read the topic.
             }
             Ok(key.filter(|&key| core.attachment_of(id) == Some(key)))
         })?;
@@ -384,7 +382,7 @@ fn join(
         None => {}
     }
     let joined = mark_channel_support(core, session, choice, now)
-        .and_then(|()| Ok(Memberships::of(core, session).join(topic, choice, from, now)?));
+        .and_then(|()| Ok(core.join_from(session, topic, choice, from, now)?));
     if let Err(error) = joined {
         // Topics that the session has left count until it has read them.
         let has_room_soon =
@@ -401,7 +399,7 @@ fn join(
         return Err(Box::new(Outcome { again, ..*refusal(&reason) }));
     }
     if let Some(gap) = gap {
-        Memberships::of(core, session).begin_with(gap);
+        core.begin_with_gap(session, gap);
     }
     let member = core.replica().membership(session, topic).ok_or_else(client_moving_refusal)?;
     outcome.position = Some(member.acknowledged.token());
@@ -418,7 +416,7 @@ fn unsubscribe_silently(
     now: Instant,
 ) -> Result<(), JoinError> {
     let reason_for_client = None;
-    Ok(Memberships::of(core, session).withdraw(topic, reason_for_client, now)?)
+    Ok(core.withdraw_choice(session, topic, reason_for_client, now)?)
 }
 
 /// Sets the attribute by which nodes know that a session's client understands channel notifications.

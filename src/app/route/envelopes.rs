@@ -32,7 +32,7 @@ use crate::{
     id::{Principal, PushKey, TopicName},
     message::{Message, refusal::code},
     proto::{
-        Close, CloseCode, Core, Memberships,
+        Close, CloseCode, Core,
         wire::channels::{Envelope, Outcome},
     },
 };
@@ -147,7 +147,7 @@ impl BoundSession {
         let close = denial.close().clone();
         let has_left = hub.with(|core, now| {
             core.replica().is_member(id, topic)
-                && Memberships::of(core, id).leave(topic, &close.reason, now).is_ok()
+                && core.leave_with_reason(id, topic, &close.reason, now).is_ok()
         });
         if has_left {
             self.session.spawn(Span::current(), async move {
@@ -322,7 +322,7 @@ impl BoundSession {
 
     /// Returns the intent for a write to `topic`, which depends on whether the session is admitted to it already.
     fn intent_for(&self, core: &Core, topic: &TopicName) -> Intent {
-        if Memberships::is_admitted(core, self.id(), topic) {
+        if core.is_admitted(self.id(), topic) {
             Intent::Member
         } else {
             Intent::Further { is_write: true }

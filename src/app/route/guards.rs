@@ -145,7 +145,7 @@ impl Session {
         &self,
         topic: &TopicName,
     ) -> Option<Result<(), crate::app::topic::JoinError>> {
-        use crate::proto::{Choice, Memberships};
+        use crate::proto::Choice;
         let (directory, hub, id) = (self.directory(), self.hub(), self.id());
         loop {
             let key = hub.read(|core| core.attachment_of(id));
@@ -153,11 +153,10 @@ impl Session {
             let permit =
                 hub.gate().admit(hub, directory, &self.requester(), topic, intent).await.ok()?;
             let joined = hub.effect(|core, now| {
-                let mut memberships = Memberships::of(core, id);
                 let resume_point = None;
-                memberships.join(topic, Choice::ROOM, resume_point, now)?;
+                core.join_from(id, topic, Choice::ROOM, resume_point, now)?;
                 if let Some(key) = key {
-                    memberships.agree(key, topic); // Lets this connection read the topic.
+                    core.admit(key, topic); // Lets this connection read the topic.
                 }
                 Ok(())
             });
@@ -165,9 +164,7 @@ impl Session {
                 return Some(joined.map_err(Into::into));
             }
             let reason_for_client = None;
-            let _ = hub.effect(|core, now| {
-                Memberships::of(core, id).withdraw(topic, reason_for_client, now)
-            });
+            let _ = hub.effect(|core, now| core.withdraw_choice(id, topic, reason_for_client, now));
         }
     }
 

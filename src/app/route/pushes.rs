@@ -18,7 +18,7 @@ use crate::{
     hub::{Call, PushScope, because},
     id::PushKey,
     message::Message,
-    proto::{Close, Core, Memberships, PushFacts, PushScheduler, wire::channels::Envelope},
+    proto::{Close, Core, PushFacts, wire::channels::Envelope},
 };
 
 /// A push that this node has begun.
@@ -66,7 +66,7 @@ impl BoundSession {
     /// push, and so is run like one.
     pub(super) async fn answer_request(&self) -> Result<(), Close> {
         let begun = self.session.hub().with(|core, now| {
-            let (key, message) = PushScheduler::of(core, self.id()).begin_request(now)?;
+            let (key, message) = core.begin_request(self.id(), now)?;
             Some(StartedPush {
                 key,
                 message,
@@ -85,16 +85,16 @@ impl BoundSession {
     /// `WaitsForOtherNode` the first time that a push is found which must still wait.
     fn begin_next_push(&self, core: &mut Core, now: Instant) -> NextPush {
         let id = self.id();
-        let was_held = PushScheduler::has_held_push(core, id);
+        let was_held = core.has_held_push(id);
         let Some((key, message)) = core.begin_push(id, now) else {
-            let is_newly_held = !was_held && PushScheduler::has_held_push(core, id);
+            let is_newly_held = !was_held && core.has_held_push(id);
             return if is_newly_held { NextPush::WaitsForOtherNode } else { NextPush::Nothing };
         };
         let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
         let may_skip_gate = self.session.hub().gate().caches_permits()
             && Envelope::topic_of(&message)
                 .or_else(|| self.own_path_as_channel())
-                .is_some_and(|topic| Memberships::is_connected_writer(core, id, topic));
+                .is_some_and(|topic| core.is_connected_writer(id, topic));
         NextPush::Started(StartedPush { key, message, facts, at: now, may_skip_gate })
     }
 
@@ -131,7 +131,7 @@ impl BoundSession {
                 break;
             }
         }
-        hub.with(|core, now| PushScheduler::of(core, id).resign(key, now));
+        hub.with(|core, now| core.resign_push(id, key, now));
         // A node that shuts down would begin the same push again, without any pause.
         self.has_handed_over_push
             .store(self.session.directory().clients.is_cancelled(), Ordering::Relaxed);
@@ -219,8 +219,7 @@ impl BoundSession {
         let (id, directory) = (self.id(), Arc::clone(self.session.directory()));
         let Some(mailbox) = directory.requesters.mailbox(id) else { return };
         self.session.spawn(Span::current(), async move {
-            let waits =
-                |core: &Core| PushScheduler::has_held_push(core, id) || core.is_taking_over(id);
+            let waits = |core: &Core| core.has_held_push(id) || core.is_taking_over(id);
             let waiting = directory.hub.until(|| !directory.hub.read(waits));
             directory.clients.until_cancelled(waiting).await;
             drop(mailbox);

@@ -1,5 +1,5 @@
 //! Asks the gate again about the topics that a client has chosen: on each new connection, by any transport, and
-//! whenever the client shows other claims. The core [holds](Memberships) their messages meanwhile.
+//! whenever the client shows other claims. The core [holds](Core::held_topics) their messages meanwhile.
 //!
 //! A *requester* is a client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a
 //! client. A `Choice` is the record of who asked for a session's join to a topic, and with which options.
@@ -26,7 +26,7 @@ use crate::{
     id::{Principal, PushKey, SessionId, TopicName},
     message::{Refusal, refusal::code},
     proto::{
-        AttachmentKey, Backoff, Choice, Core, Memberships, SessionState,
+        AttachmentKey, Backoff, Choice, Core, SessionState,
         wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
     },
     server,
@@ -95,7 +95,7 @@ impl ClusterLookup {
         key: AttachmentKey,
     ) -> Option<BoxFuture<'static, ()>> {
         let held: Vec<_> = self.hub.with(|core, now| {
-            let held = Memberships::held(core, key).cloned().collect();
+            let held = core.held_topics(key).cloned().collect();
             add_missing_channel_records(core, self.hub.gate(), session, now); // The core reports the added channels.
             held
         });
@@ -149,7 +149,7 @@ impl ClusterLookup {
         topic: &TopicName,
     ) -> bool {
         let held = |core: &Core| {
-            Memberships::held(core, key).find(|held| *held == topic)?;
+            core.held_topics(key).find(|held| *held == topic)?;
             Some(core.replica().membership(session, topic)?.choice)
         };
         let (Some(choice), Some(client)) = (self.hub.read(held), self.session(session)) else {
@@ -171,17 +171,14 @@ impl ClusterLookup {
         // `None` if the gate has not decided. Otherwise it says whether the client gets presence updates.
         let shows_presence = self.hub.with(|core, now| match answer {
             Ok(()) => {
-                Memberships::of(core, session).agree(key, topic);
+                core.admit(key, topic);
                 let choice = core.replica().choice(session, topic);
                 Some(choice.is_some_and(|choice| choice.has(Choice::CHANNEL_WITH_PRESENCE)))
             }
             Err(denial) if denial.is_decision() && core.session_of(key).is_some() => {
                 // This fails only if the node is leaving. The next one asks again.
-                let _ = Memberships::of(core, session).withdraw(
-                    topic,
-                    Some(&denial.to_refusal().encode()),
-                    now,
-                );
+                let _ =
+                    core.withdraw_choice(session, topic, Some(&denial.to_refusal().encode()), now);
                 Some(false)
             }
             Err(_) => None,
@@ -216,7 +213,7 @@ pub(super) fn add_missing_channel_records(
     for topic in topics {
         // The session is a member already, so this join only records `choice`. It fails if this node is leaving.
         let resume_point = None;
-        let _ = Memberships::of(core, session).join(&topic, choice, resume_point, now);
+        let _ = core.join_from(session, &topic, choice, resume_point, now);
     }
 }
 

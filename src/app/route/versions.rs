@@ -11,7 +11,7 @@ use crate::{
     app::session::ClusterHandle,
     hub::{Requester, shared_state::ClientLoader},
     id::{SessionId, TopicName},
-    proto::{Core, Memberships},
+    proto::Core,
     server,
 };
 
@@ -169,7 +169,7 @@ fn next_reader(core: &Core, topic: &TopicName, skipped: Option<SessionId>) -> Op
     let members = topics.get(topics.find(topic)?).members.keys().copied();
     let mut here = members
         .filter(|&session| {
-            core.attachment_of(session).is_some() && Memberships::is_admitted(core, session, topic)
+            core.attachment_of(session).is_some() && core.is_admitted(session, topic)
         })
         .peekable();
     let first = *here.peek()?;

@@ -6,7 +6,7 @@ use thiserror::Error;
 use super::Topic;
 use crate::{
     id::{InvalidTopicName, MessageId, SessionId},
-    proto::{Closures, Memberships, Recipients, Refused},
+    proto::{Closures, Recipients, Refused},
 };
 
 impl Topic {
@@ -69,7 +69,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn add(&self, session: SessionId) -> Result<(), JoinError> {
-        Ok(self.hub.effect(|core, now| Memberships::of(core, session).add(&self.name, now))?)
+        Ok(self.hub.effect(|core, now| core.join_for_application(session, &self.name, now))?)
     }
 
     /// Removes a session from this topic, on whichever node its client is. The client still gets what was

@@ -7,10 +7,7 @@ use crate::{
     base::clock,
     hub::{AccessPermit, Denial, DryRun, Gate, RefusalCause, connection::Transport},
     id::{PushKey, SessionId},
-    proto::{
-        Close, CloseReason, Core, Dismissal, Dismissed, Memberships, OpenPush, Presence, Refused,
-        SessionEnd,
-    },
+    proto::{Close, CloseReason, Core, Dismissal, Dismissed, OpenPush, Presence, Refused},
 };
 
 impl Hub {
@@ -88,8 +85,7 @@ impl Hub {
         }
         let reason = denial.to_refusal().encode();
         // This fails only if the node is leaving. The next one asks the guard again.
-        let _ = self
-            .with(|core, now| Memberships::of(core, session).withdraw(topic, Some(&reason), now));
+        let _ = self.with(|core, now| core.withdraw_choice(session, topic, Some(&reason), now));
     }
 
     /// Ends a session at once, because its handler takes no more messages. Drops the pushes that were acknowledged but
@@ -105,7 +101,7 @@ impl Hub {
         self.change(|state, now| {
             let record = state.core.replica().session(session);
             let is_connected = record.is_some_and(|record| record.presence == Presence::Attached);
-            let mut dropped = SessionEnd::of(&mut state.core, session).acknowledged_pushes();
+            let mut dropped = state.core.acknowledged_pushes(session);
             dropped.retain(|push| Some(&push.key) != closing_push);
             let refusal = close.to_refusal();
             // A question, which is a push whose client waits for an answer, fails with its session.
@@ -155,6 +151,6 @@ impl LockedState {
         if let Some(slot) = self.slot_of(session) {
             slot.ended = Some(close);
         }
-        SessionEnd::of(&mut self.core, session).begin(now);
+        self.core.end_session(session, now);
     }
 }

@@ -29,8 +29,8 @@ use crate::{
     hub::{AccessNews, Call, FanOutTarget, Load, fan_out, load::PeerLag},
     id::NodeId,
     proto::{
-        Budget, CoreEvent, Detachment, Lane, LeaseState, Memberships, NodeEvent, Position, Posted,
-        Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
+        Budget, CoreEvent, Detachment, Lane, LeaseState, NodeEvent, Position, Posted, Reading,
+        Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
     },
 };
 
@@ -194,7 +194,7 @@ impl LockedState {
                 CoreEvent::DismissalsMissed => work.notices().access.push(AccessNews::InDoubt),
                 CoreEvent::Held { session, topic } => {
                     // Usually the gate has admitted the session in the same change.
-                    if !Memberships::is_admitted(&self.core, session, &topic) {
+                    if !self.core.is_admitted(session, &topic) {
                         work.notices().access.push(AccessNews::Held { session, topic });
                     }
                 }

@@ -8,8 +8,7 @@ use super::{Hub, LockedState};
 use crate::{
     id::SessionId,
     proto::{
-        AttachmentKey, Close, CloseCode, CloseReason, Detachment, Ended, Presence, SessionEnd,
-        SessionRecord,
+        AttachmentKey, Close, CloseCode, CloseReason, Detachment, Ended, Presence, SessionRecord,
     },
 };
 
@@ -75,8 +74,7 @@ impl Hub {
 
     /// Returns whether the client itself has closed its session. How its connection then ends does not matter.
     pub(super) fn has_left(&self, session: SessionId) -> bool {
-        let asked =
-            self.try_locked(|state| SessionEnd::of(&mut state.core, session).is_closed_by_client());
+        let asked = self.try_locked(|state| state.core.is_closed_by_client(session));
         asked.unwrap_or(false)
     }
 

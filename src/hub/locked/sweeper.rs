@@ -5,7 +5,7 @@ use std::{task::Waker, time::Instant};
 use super::{EXPIRED, Hub, LockedState};
 use crate::{
     hub::Incident,
-    proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing, PushScheduler},
+    proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing},
 };
 
 /// How many slices of long work the sweeper does before it lets other tasks run.
@@ -62,7 +62,7 @@ impl Hub {
 
     /// Warns if pushes have waited too long for another node.
     fn warn_of_overdue_pushes(&self) {
-        let (node, why) = match self.locked(|state| PushScheduler::take_overdue(&mut state.core)) {
+        let (node, why) = match self.locked(|state| state.core.take_overdue_wait()) {
             Some(Missing::Answer(node)) => (node, "it has not answered"),
             Some(Missing::Operation(id)) => (id.origin, "its operations have not arrived"),
             None => return,

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Core, Lane, PushScheduler, Takeover};
+use super::{Core, Lane};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -128,7 +128,7 @@ impl Core {
             self.peers.pull_missing(&self.replica, now);
             self.watches.handle_nodes(&self.peers);
             self.handle_live_peers_changed(is_return_awaited, now);
-            PushScheduler::advance_due(self, now);
+            self.advance_due_waits(now);
             self.check_exclusives(now);
             self.sweeps.soon(now);
         }
@@ -185,16 +185,10 @@ impl Core {
                 let grace = self.limits.presence_grace;
                 self.audiences.handle_grace_periods(&periods, &self.replica, grace, now);
             }
-            Frame::Released(released) => {
-                Takeover::of(self, released.session).handle_released(peer, released, now)
-            }
+            Frame::Released(released) => self.handle_released(peer, released, now),
             Frame::AnswersQueries => peer_state.answers_queries = true,
-            Frame::ClaimQuery(query) => {
-                Takeover::of(self, query.session).handle_query(peer, &query, now)
-            }
-            Frame::ClaimAnswer(answer) => {
-                Takeover::of(self, answer.session).handle_answer(peer, answer, now)
-            }
+            Frame::ClaimQuery(query) => self.handle_claim_query(peer, &query, now),
+            Frame::ClaimAnswer(answer) => self.handle_claim_answer(peer, answer, now),
             Frame::Hello(_) | Frame::Unknown => {}
         }
     }
@@ -444,7 +438,7 @@ impl Core {
         self.handle_changes(now);
         self.apply_unblocked_reports(origin, now);
         self.waits.handle_applied(&self.replica, now);
-        PushScheduler::advance_due(self, now);
+        self.advance_due_waits(now);
     }
 
     /// Handles a peer's report of what it has stored, which may complete watches, pushes and lease requests.

@@ -7,7 +7,7 @@
 
 use std::time::Instant;
 
-use super::{AttachmentKey, Core, CoreEvent, Ended, Memberships, Refused, SessionEnd};
+use super::{AttachmentKey, Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
     proto::{
@@ -95,7 +95,7 @@ impl Core {
         // The leaves come first, so that the owners of these sessions do not end the channels a second time.
         for (session, consequence) in dismissal.consequences(&self.replica) {
             if let Consequence::Leaves(topic) = consequence {
-                Memberships::of(self, session).leave(topic, &dismissal.close.reason, now)?;
+                self.leave_with_reason(session, topic, &dismissal.close.reason, now)?;
             }
         }
         let record = dismissal.record();
@@ -133,14 +133,14 @@ impl Core {
                 }
                 // This fails only if the node is leaving. The deciding node has then done it.
                 Consequence::Leaves(topic) => {
-                    _ = Memberships::of(self, session).leave(topic, &dismissal.close.reason, now);
+                    _ = self.leave_with_reason(session, topic, &dismissal.close.reason, now);
                 }
             }
         }
         // Before the closes, which would end the attachments with a general reason.
         self.queues.push(CoreEvent::Dismissed { dismissal, attachments });
         for session in sessions_to_end {
-            SessionEnd::of(self, session).begin(now);
+            self.end_session(session, now);
         }
     }
 
@@ -195,9 +195,8 @@ impl Core {
         let name = topic.name.clone();
         for session in own_sessions {
             let until = self.replica.applied().clone();
-            let mut memberships = Memberships::of(self, session);
             // A session that has ended meanwhile has nothing to leave.
-            _ = memberships.leave_at(&name, until, "the topic is closed", now);
+            _ = self.leave_at(session, &name, until, "the topic is closed", now);
         }
     }
 

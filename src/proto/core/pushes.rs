@@ -11,7 +11,7 @@ pub(super) mod session_end;
 
 use std::time::Instant;
 
-use super::{AttachmentKey, Core, PushScheduler, Refused, check_message};
+use super::{AttachmentKey, Core, Refused, check_message};
 #[cfg(feature = "node")]
 use crate::proto::pushing::confirmation_batching::ConfirmationBatching;
 use crate::{
@@ -104,7 +104,7 @@ impl Core {
             self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
             if skips_numbers {
                 // An earlier owner that was away may have acknowledged the pushes in between.
-                PushScheduler::of(self, session).raise_fence(now);
+                self.raise_fence(session, now);
             }
         } else {
             self.follow_acceptance(session, key, now);
@@ -143,22 +143,6 @@ impl Core {
         }
     }
 
-    /// Returns the next push that a session's handler must receive, and marks it as begun. Returns `None` if
-    /// there is none for this node's handler now:
-    ///
-    /// - The handler has received all pushes.
-    /// - Another node owns the session.
-    /// - This node is about to leave, so the next owner calls its handler.
-    /// - This node does not know yet what other nodes have done for the session. An event follows later.
-    /// - An earlier owner's handler is still running a push. An event follows later.
-    ///
-    /// A handler that receives one push at a time receives them in the order in which the client sent them,
-    /// even if another node owned the session for a while. On every node, the handler's operations for this
-    /// push come after the operation that accepted it, and after the operations for earlier pushes.
-    pub fn begin_push(&mut self, session: SessionId, now: Instant) -> Option<(PushKey, Message)> {
-        PushScheduler::of(self, session).begin(now)
-    }
-
     /// Orders this node's next operations after the `Handled` operations of a session's pushes.
     pub(super) fn follow_handled_pushes(&mut self, session: SessionId, now: Instant) {
         for (origin, next) in self.replica.take_handled(session).iter() {
@@ -176,7 +160,7 @@ impl Core {
         if self.replica.open_push(session, key).is_some() {
             self.commit(Op::Handled { session, key: key.clone() }, now);
         }
-        PushScheduler::of(self, session).handle_progress(now);
+        self.handle_push_progress(session, now);
     }
 
     /// Marks a push key as handled in a session, although the client has not sent that push.
@@ -188,7 +172,7 @@ impl Core {
     }
 
     /// Ends a session once all pushes of its client are handled.
-    pub(super) fn close_when_idle(
+    pub(crate) fn close_when_idle(
         &mut self,
         session: SessionId,
         reason: CloseReason,

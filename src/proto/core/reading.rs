@@ -11,7 +11,7 @@ pub(super) mod memberships;
 
 use std::time::{Duration, Instant};
 
-use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, SessionEvent, Takeover};
+use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, SessionEvent};
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
@@ -311,12 +311,12 @@ impl Core {
             self.apply_implied_confirmation(session);
         }
         self.end_attachment(session, if is_weak { Ended::Resumed } else { Ended::Superseded });
-        super::SessionEnd::of(self, session).handle_return(now);
+        self.handle_client_return(session, now);
         if is_weak {
             ConnectionClaim::mark_weak(&mut session_state, self.id);
         }
         session_state.session.presence = Presence::Attached;
-        let claim = Takeover::of(self, session).claim(session_state, now);
+        let claim = self.claim_session(session_state, now);
         let key = self.attachments.insert(session, ConnectionClaim::new(claim.epoch, is_weak));
         let from = Some(last_owner).filter(|last| resumed && *last != self.id);
         self.flight_recorder.record(session, SessionEvent::Step(What::Attached { resumed, from }));
@@ -324,7 +324,7 @@ impl Core {
             self.attachments.follow(session, topic, self.replica.topics());
         }
         if resumed {
-            Takeover::of(self, session).begin(claim, last_owner, now);
+            self.begin_takeover(session, claim, last_owner, now);
         }
         Attached { key, session, resumed, ready_due, was_gone }
     }

@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Core, CoreEvent, PushScheduler, SessionEnd, Takeover};
+use super::{Core, CoreEvent};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
@@ -81,7 +81,7 @@ impl Core {
             if record.presence == Presence::Attached {
                 self.queues.push(CoreEvent::NodeDied { session: record.clone() });
             }
-            Takeover::of(self, session).adopt(Detachment::NodeDied, now);
+            self.adopt_session(session, Detachment::NodeDied, now);
         }
     }
 
@@ -109,13 +109,13 @@ impl Core {
     /// left alone.
     pub(super) fn close_abandoned(&mut self, session: SessionId, now: Instant) {
         if self.replica.is_ended(session) {
-            SessionEnd::of(self, session).handle_timeout(now);
+            self.handle_owner_timeout(session, now);
         } else if let Some(record) = self.replica.session(session)
             && record.claim.node == self.id
             && let Presence::Detached(why) = record.presence
         {
             Threshold::SessionAbsence.record_crossed();
-            PushScheduler::of(self, session).raise_fence_if_in_doubt(now); // A peer may have the client.
+            self.raise_fence_if_in_doubt(session, now); // A peer may have the client.
             self.close_when_idle(session, CloseReason::Abandoned(why), now);
         }
     }
@@ -292,7 +292,7 @@ impl Core {
         self.dependencies.pull_late(&mut self.peers, &self.replica, now);
         self.dependencies.resolve_doubts_of_live_nodes(&mut self.replica, &self.peers, now);
         for session in self.replica.closing_sessions() {
-            SessionEnd::of(self, session).finish_pushes(now);
+            self.continue_deferred_close(session, now);
         }
         self.close_idle(now);
         self.peers.drop_stale_parts(now);

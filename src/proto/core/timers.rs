@@ -7,7 +7,7 @@
 
 use std::time::Instant;
 
-use super::{Core, PushScheduler, Restoration};
+use super::{Core, Restoration};
 use crate::proto::{duties::sweep_timer::SWEEP_SOON, tools::deadlines::earlier};
 
 impl Core {
@@ -97,7 +97,7 @@ impl Timer {
         match self {
             Self::ScheduledMessages => core.publish_due(now),
             Self::SessionExpiry => core.expire_sessions(now),
-            Self::Fences => PushScheduler::advance_due(core, now),
+            Self::Fences => core.advance_due_waits(now),
             Self::Presence => {
                 core.audiences.expire(now);
                 core.audiences.merge_due_attributes(&core.replica, now);

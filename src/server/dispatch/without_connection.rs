@@ -10,7 +10,7 @@ use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
     hub::{AccessPermit, Call, Denial, Intent, Requester, shared_state::LoadRequest},
     id::{SessionId, TopicName},
-    proto::{SessionEnd, wire::MAX_MESSAGE_BYTES},
+    proto::wire::MAX_MESSAGE_BYTES,
     server::{
         Body, ClientVersion, Framing, Negotiation, Posted, ReceiveError,
         encoding::dialect::LEGACY_ACK,
@@ -171,7 +171,7 @@ impl Server {
             .await;
         }
         if let Some(session) = session {
-            self.hub.with(|core, now| SessionEnd::of(core, session).close_for_client(now));
+            self.hub.with(|core, now| core.close_for_client(session, now));
         }
         Ok(responses::done())
     }

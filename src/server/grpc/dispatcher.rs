@@ -23,7 +23,7 @@ use crate::{
     id::{SessionId, TopicName},
     message::{Message, refusal::Details},
     proto::{
-        Close, CloseCode, SessionEnd, SessionRecord,
+        Close, CloseCode, SessionRecord,
         wire::channels::{OWN_USER, USERS},
     },
     server::{Feed, Negotiation, attaching},
@@ -141,7 +141,7 @@ impl Dispatcher {
             },
             MessageType::Heartbeat => Call::Heartbeat,
             MessageType::Unsubscribe if is_session_topic => {
-                self.hub.with(|core, now| SessionEnd::of(core, session.id).close_for_client(now));
+                self.hub.with(|core, now| core.close_for_client(session.id, now));
                 return Ok(AtmosphereMessage::ack(&topic, session.id));
             }
             MessageType::Unsubscribe => return Err(not_subscribed()),

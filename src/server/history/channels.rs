@@ -13,7 +13,7 @@ use crate::{
     id::{MessageId, SessionId},
     message::Message,
     proto::{
-        Entry, Memberships, Page, Position,
+        Entry, Page, Position,
         wire::channels::{OlderPage, Outcome, PlannedPage},
     },
     server::attaching::has_reached,
@@ -67,7 +67,7 @@ fn fill(
         if before.iter().chain(&joined).any(|position| !has_reached(core, position)) {
             return Err(Some("this node is catching up".to_owned()));
         }
-        let is_admitted = Memberships::is_admitted(core, session, &topic);
+        let is_admitted = core.is_admitted(session, &topic);
         core.replica().session(session).filter(|_| is_admitted).cloned().ok_or_else(not_subscribed)
     })?;
     let user = record.holder.principal.as_ref();

@@ -25,7 +25,7 @@ use crate::{
     id::{MessageId, Principal, Seq},
     proto::{
         AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap,
-        HighestVersion, Mark, Offsets, Position, SessionEnd, in_order,
+        HighestVersion, Mark, Offsets, Position, in_order,
     },
     server::{Feed, encoding::dialect::form, keyed::AwaitedPushes, write_queue::Backlog},
 };
@@ -244,9 +244,7 @@ impl Channel {
             );
         }
         let reason = CloseReason::Abandoned(Detachment::Slow);
-        self.feed.hub().with(|core, now| {
-            SessionEnd::of(core, self.feed.session()).close_when_idle(reason, now)
-        });
+        self.feed.hub().with(|core, now| core.close_when_idle(self.feed.session(), reason, now));
         Close::new(CloseCode::SlowConsumer, "messages were lost")
     }
 

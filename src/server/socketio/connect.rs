@@ -23,7 +23,7 @@ use crate::{
     hub::{AccessPermit, Call, Denial, Intent, Rejection, connection::Transport},
     id::{InvalidTopicName, SessionId, TopicName},
     message::{Refusal, refusal::code},
-    proto::{Attached, Close, CloseCode, Core, Memberships, Offsets, Position},
+    proto::{Attached, Close, CloseCode, Core, Offsets, Position},
     server::{Feed, Negotiation, attaching},
 };
 
@@ -340,7 +340,7 @@ async fn try_await_room_access(feed: &Feed) -> bool {
     const TIMEOUT: Duration = Duration::from_secs(10);
     const PAUSE: Duration = Duration::from_millis(50);
     let decided = async {
-        while feed.hub().read(|core| Memberships::held(core, feed.key()).next().is_some()) {
+        while feed.hub().read(|core| core.held_topics(feed.key()).next().is_some()) {
             tokio::time::sleep(PAUSE).await;
         }
     };

@@ -6,7 +6,7 @@ use crate::{
     id::NodeId,
     proto::{
         Mark, Post, PostKey, Posted, PushFacts,
-        core::{AttachmentKey, Core, Push, SessionEnd},
+        core::{AttachmentKey, Core, Push},
         pushing::posts::Poster,
     },
 };
@@ -65,7 +65,7 @@ impl Core {
     fn accept_post(&mut self, poster: Poster, post: Post, now: Instant) {
         if post.is_done {
             // The attachment may be gone already, as it ended with the client's connection.
-            SessionEnd::of(self, post.session).close_for_client(now);
+            self.close_for_client(post.session, now);
             return self.posts.answer(poster, Posted::Stored(Vec::new()), &mut self.peers);
         }
         let Some(attachment) = self.attachment_of(post.session) else {

@@ -1,7 +1,7 @@
-//! [`PushScheduler`]: when this node may run the pushes of one session.
+//! When this node may run the pushes of one session.
 //!
 //! The pushes for handlers run one at a time in the whole cluster. A client's requests about its channels have a queue
-//! of their own, so that no handler delays them. [`PushScheduler::may_begin`] decides for both, and [`PushScheduler::advance`] ends each wait.
+//! of their own, so that no handler delays them. [`Core::may_begin_push`] decides for both, and [`Core::advance_wait`] ends each wait.
 //!
 //! A push is *open* until its handler has returned. Its *runner* is the node that has begun it. This node is *in doubt*
 //! if it may be behind its peers, so that another node may have had the session meanwhile. To *follow* operations is to
@@ -15,7 +15,6 @@ use crate::{
     message::Message,
     proto::{
         Core, CoreEvent, Op, OpenPush, Parting,
-        core::SessionEnd,
         pushing::{
             fence::{Fence, Missing},
             runner::Runner,
@@ -24,45 +23,48 @@ use crate::{
     },
 };
 
-/// Decides when this node runs the open pushes of one session.
-#[derive(Debug)]
-pub(crate) struct PushScheduler<'a> {
-    core: &'a mut Core,
-    session: SessionId,
-}
-
-impl<'a> PushScheduler<'a> {
-    pub(crate) fn of(core: &'a mut Core, session: SessionId) -> Self {
-        Self { core, session }
-    }
-
-    /// See [`Core::begin_push`].
-    pub(in crate::proto::core) fn begin(&mut self, now: Instant) -> Option<(PushKey, Message)> {
+impl Core {
+    /// Returns the next push that a session's handler must receive, and marks it as begun. Returns `None` if
+    /// there is none for this node's handler now:
+    ///
+    /// - The handler has received all pushes.
+    /// - Another node owns the session.
+    /// - This node is about to leave, so the next owner calls its handler.
+    /// - This node does not know yet what other nodes have done for the session. An event follows later.
+    /// - An earlier owner's handler is still running a push. An event follows later.
+    ///
+    /// A handler that receives one push at a time receives them in the order in which the client sent them,
+    /// even if another node owned the session for a while. On every node, the handler's operations for this
+    /// push come after the operation that accepted it, and after the operations for earlier pushes.
+    pub fn begin_push(&mut self, session: SessionId, now: Instant) -> Option<(PushKey, Message)> {
         let is_request = false;
-        self.begin_next(is_request, now)
+        self.begin_next_push(session, is_request, now)
     }
 
     /// Returns the client's next request about its channels, and marks it as begun.
-    pub(crate) fn begin_request(&mut self, now: Instant) -> Option<(PushKey, Message)> {
+    pub(crate) fn begin_request(
+        &mut self,
+        session: SessionId,
+        now: Instant,
+    ) -> Option<(PushKey, Message)> {
         let is_request = true;
-        self.begin_next(is_request, now)
+        self.begin_next_push(session, is_request, now)
     }
 
     /// Gives up this node's run of a push, so that the session's owner can begin the push again.
-    pub(crate) fn resign(&mut self, key: &PushKey, now: Instant) {
-        let Self { core, session } = self;
-        if let Some(runner) = core.replica.take_runner(*session, key)
-            && !core.leaving
+    pub(crate) fn resign_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
+        if let Some(runner) = self.replica.take_runner(session, key)
+            && !self.leaving
         {
-            core.commit(Op::Handled { session: *session, key: runner.resignation() }, now);
+            self.commit(Op::Handled { session, key: runner.resignation() }, now);
         }
     }
 
     /// Advances the next slice of the waits that are due.
-    pub(in crate::proto::core) fn advance_due(core: &mut Core, now: Instant) {
-        for _ in 0..core.limits.at_once.get() {
-            let Some(session) = core.waits.pop_due(now) else { return };
-            PushScheduler::of(core, session).advance(now);
+    pub(in crate::proto::core) fn advance_due_waits(&mut self, now: Instant) {
+        for _ in 0..self.limits.at_once.get() {
+            let Some(session) = self.waits.pop_due(now) else { return };
+            self.advance_wait(session, now);
         }
     }
 
@@ -70,66 +72,71 @@ impl<'a> PushScheduler<'a> {
     /// still run. Sends the due queries to peers, and raises a new fence if a node that ran a push is lost. Wakes the
     /// connection once it may deliver messages again. Reports the unhandled pushes to the hub again once the fence is
     /// passed or the wait has ended.
-    pub(in crate::proto::core) fn advance(&mut self, now: Instant) {
-        let Self { core, session } = self;
-        if core.sync.has_unnoticed_pause(now) {
-            core.check_pause(now); // A pause must not count as a wait for an answer.
+    pub(in crate::proto::core) fn advance_wait(&mut self, session: SessionId, now: Instant) {
+        if self.sync.has_unnoticed_pause(now) {
+            self.check_pause(now); // A pause must not count as a wait for an answer.
         }
-        let claim = core.replica.session(*session).map(|record| record.claim);
-        let Some(claim) = claim.filter(|claim| claim.node == core.id) else { return };
-        let Some(wait) = core.waits.get(*session) else { return };
-        if wait.fence.is_none() && wait.running.has_lost_runner(&core.peers.liveness) {
-            return self.raise_fence(now);
+        let claim = self.replica.session(session).map(|record| record.claim);
+        let Some(claim) = claim.filter(|claim| claim.node == self.id) else { return };
+        let Some(wait) = self.waits.get(session) else { return };
+        if wait.fence.is_none() && wait.running.has_lost_runner(&self.peers.liveness) {
+            return self.raise_fence(session, now);
         }
-        let was_holding_reads = core.is_asking(*session);
-        let passed_fence = core.waits.advance(*session, claim, &mut core.peers, &core.replica, now);
-        if passed_fence.is_some() || was_holding_reads && !core.is_asking(*session) {
-            core.attachments.wake_session(*session);
-            core.queues.note_news();
+        let was_holding_reads = self.is_asking(session);
+        let passed_fence = self.waits.advance(session, claim, &mut self.peers, &self.replica, now);
+        if passed_fence.is_some() || was_holding_reads && !self.is_asking(session) {
+            self.attachments.wake_session(session);
+            self.queues.note_news();
         }
-        let has_wait_ended = core.waits.get(*session).is_none();
+        let has_wait_ended = self.waits.get(session).is_none();
         if let Some(fence) = &passed_fence {
-            self.handle_fence_passed(fence, now);
+            self.handle_fence_passed(session, fence, now);
         }
         if passed_fence.is_some() || has_wait_ended {
-            self.report_open_pushes();
-            self.handle_progress(now);
+            self.report_open_pushes(session);
+            self.handle_push_progress(session, now);
         }
     }
 
     /// Lets the client push again, or ends the session, if either has waited for a push to be handled.
-    pub(in crate::proto::core) fn handle_progress(&mut self, now: Instant) {
-        let Self { core, session } = self;
-        core.pushes.wake_client_awaiting_room(*session, &mut core.attachments);
-        if let Some(reason) = core.pushes.close_reason(*session) {
-            core.close_when_idle(*session, reason, now);
+    pub(in crate::proto::core) fn handle_push_progress(
+        &mut self,
+        session: SessionId,
+        now: Instant,
+    ) {
+        self.pushes.wake_client_awaiting_room(session, &mut self.attachments);
+        if let Some(reason) = self.pushes.close_reason(session) {
+            self.close_when_idle(session, reason, now);
         }
     }
 
     /// Handles a push that any node has accepted.
-    pub(in crate::proto::core) fn handle_accepted(&mut self, key: &PushKey, now: Instant) {
-        let Self { core, session } = self;
-        let is_foreign = |push: &OpenPush| push.id.origin != core.id;
-        if core.replica.open_push(*session, key).is_some_and(is_foreign)
-            && core.replica.owner(*session) == Some(core.id)
-            && !core.is_taking_over(*session)
+    pub(in crate::proto::core) fn handle_push_accepted(
+        &mut self,
+        session: SessionId,
+        key: &PushKey,
+        now: Instant,
+    ) {
+        let is_foreign = |push: &OpenPush| push.id.origin != self.id;
+        if self.replica.open_push(session, key).is_some_and(is_foreign)
+            && self.replica.owner(session) == Some(self.id)
+            && !self.is_taking_over(session)
         {
-            self.raise_fence(now); // The accepting node took itself for the owner, and may run the push.
+            self.raise_fence(session, now); // The accepting node took itself for the owner, and may run the push.
         }
-        self.report_push(key);
+        self.report_push(session, key);
     }
 
     /// Queues an event, so that the hub runs a push that is not handled yet. Does nothing unless this node owns the
     /// session and has finished taking it over.
-    fn report_push(&mut self, key: &PushKey) {
-        let Self { core, session } = self;
-        let Some(push) = core.replica.open_push(*session, key) else { return };
-        if let Some(known) = core.replica.session(*session)
-            && known.claim.node == core.id
-            && !core.is_taking_over(*session)
+    fn report_push(&mut self, session: SessionId, key: &PushKey) {
+        let Some(push) = self.replica.open_push(session, key) else { return };
+        if let Some(known) = self.replica.session(session)
+            && known.claim.node == self.id
+            && !self.is_taking_over(session)
         {
             let session = known.clone();
-            core.queues.push(if push.is_request() {
+            self.queues.push(if push.is_request() {
                 CoreEvent::Requested { session }
             } else {
                 CoreEvent::Pushed { session }
@@ -139,44 +146,48 @@ impl<'a> PushScheduler<'a> {
 
     /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so while this node is
     /// not [current](Freshness), until all peers have answered for that session.
-    pub(in crate::proto::core) fn is_in_doubt(&mut self, now: Instant) -> bool {
-        if self.core.freshness(now) == Freshness::Current {
+    pub(in crate::proto::core) fn is_in_doubt(&mut self, session: SessionId, now: Instant) -> bool {
+        if self.freshness(now) == Freshness::Current {
             return false;
         }
-        self.core.check_pause(now); // No answer from before a pause counts.
-        !self.core.waits.confirmed.contains(&self.session)
+        self.check_pause(now); // No answer from before a pause counts.
+        !self.waits.confirmed.contains(&session)
     }
 
     /// Raises the fence if this node is [in doubt](Self::is_in_doubt).
-    pub(in crate::proto::core) fn raise_fence_if_in_doubt(&mut self, now: Instant) {
-        if !self.core.is_taking_over(self.session) && self.is_in_doubt(now) {
-            self.raise_fence(now);
+    pub(in crate::proto::core) fn raise_fence_if_in_doubt(
+        &mut self,
+        session: SessionId,
+        now: Instant,
+    ) {
+        if !self.is_taking_over(session) && self.is_in_doubt(session, now) {
+            self.raise_fence(session, now);
         }
     }
 
     /// Returns whether a handler has asked for a push of a session that still waits, and got none.
-    pub(crate) fn has_held_push(core: &Core, session: SessionId) -> bool {
-        core.waits.get(session).is_some_and(|wait| wait.is_held)
+    pub(crate) fn has_held_push(&self, session: SessionId) -> bool {
+        self.waits.get(session).is_some_and(|wait| wait.is_held)
     }
 
     /// Returns whether any session waits for another node.
-    pub(crate) fn any_waits(core: &Core) -> bool {
-        !core.waits.is_empty()
+    pub(crate) fn has_waiting_sessions(&self) -> bool {
+        !self.waits.is_empty()
     }
 
     /// Takes the answer or operation that an overdue fence waits for, if a fence was overdue since the last call.
-    pub(crate) fn take_overdue(core: &mut Core) -> Option<Missing> {
-        core.waits.overdue.take()
+    pub(crate) fn take_overdue_wait(&mut self) -> Option<Missing> {
+        self.waits.overdue.take()
     }
 
     /// Lets this node begin no further push that a peer could run instead, because it is about to shut down.
-    pub(crate) fn stop(core: &mut Core) {
-        core.pushes.is_stopped = true;
+    pub(crate) fn stop_beginning_pushes(&mut self) {
+        self.pushes.is_stopped = true;
     }
 
     /// Returns the last open push for a handler that the client has sent before the request `key`.
-    pub(crate) fn last_before(core: &Core, session: SessionId, key: &PushKey) -> Option<PushKey> {
-        let earlier = core.replica.inbox(session)?.open().take_while(|push| push.key != *key);
+    pub(crate) fn last_push_before(&self, session: SessionId, key: &PushKey) -> Option<PushKey> {
+        let earlier = self.replica.inbox(session)?.open().take_while(|push| push.key != *key);
         earlier.filter(|push| !push.is_request()).last().map(|push| push.key.clone())
     }
 
@@ -185,24 +196,23 @@ impl<'a> PushScheduler<'a> {
     ///
     /// `is_request` is true for a request about channels, such as a subscription. A node that is stopping still begins
     /// those, but leaves the pushes for handlers to its peers, if it has any.
-    fn may_begin(&mut self, is_request: bool, now: Instant) -> bool {
-        let Self { core, session } = self;
-        let is_stopping = core.pushes.is_stopped && !is_request && !core.peers.linked().is_empty();
-        if core.replica.owner(*session) != Some(core.id) || core.leaving || is_stopping {
+    fn may_begin_push(&mut self, session: SessionId, is_request: bool, now: Instant) -> bool {
+        let is_stopping = self.pushes.is_stopped && !is_request && !self.peers.linked().is_empty();
+        if self.replica.owner(session) != Some(self.id) || self.leaving || is_stopping {
             return false;
         }
-        self.raise_fence_if_in_doubt(now);
-        let Some(wait) = self.core.waits.get_mut(self.session) else { return true };
+        self.raise_fence_if_in_doubt(session, now);
+        let Some(wait) = self.waits.get_mut(session) else { return true };
         // Note that a handler is kept waiting, which is worth a warning if it lasts.
         wait.is_held |= !is_request;
         is_request && wait.fence.is_none()
     }
 
     /// Gives up the right to run the session's pushes, until all peers have answered.
-    pub(super) fn raise_fence(&mut self, now: Instant) {
-        self.core.replica.note_work(self.session);
-        self.core.waits.raise_fence(self.session, &self.core.peers, now);
-        self.advance(now);
+    pub(super) fn raise_fence(&mut self, session: SessionId, now: Instant) {
+        self.replica.note_work(session);
+        self.waits.raise_fence(session, &self.peers, now);
+        self.advance_wait(session, now);
     }
 
     /// Marks the session's next push as begun by this node, and returns its key and its message. Returns `None` if
@@ -211,20 +221,24 @@ impl<'a> PushScheduler<'a> {
     /// `is_request` chooses the queue: true for the client's requests about channels, such as subscriptions, and false
     /// for the pushes for handlers. Whatever this node does next is ordered after the push's acceptance, and after the
     /// session's handled pushes.
-    fn begin_next(&mut self, is_request: bool, now: Instant) -> Option<(PushKey, Message)> {
-        if !self.may_begin(is_request, now) {
+    fn begin_next_push(
+        &mut self,
+        session: SessionId,
+        is_request: bool,
+        now: Instant,
+    ) -> Option<(PushKey, Message)> {
+        if !self.may_begin_push(session, is_request, now) {
             return None;
         }
-        let Self { core, session } = self;
         // The run is identified by this node and the current end of its journal.
-        let runner = Runner(MessageId::new(core.id, core.replica.applied().get(core.id)));
+        let runner = Runner(MessageId::new(self.id, self.replica.applied().get(self.id)));
         let OpenPush { key, id, message, .. } =
-            core.replica.begin_push(*session, runner, is_request)?.clone();
+            self.replica.begin_push(session, runner, is_request)?.clone();
         // Peers must apply the push before its effects, or they could not record those effects.
-        if !core.replica.is_retired(id.origin) {
-            core.follow_journal(id.origin, id.seq.next(), now);
+        if !self.replica.is_retired(id.origin) {
+            self.follow_journal(id.origin, id.seq.next(), now);
         }
-        core.follow_handled_pushes(*session, now);
+        self.follow_handled_pushes(session, now);
         Some((key, message))
     }
 
@@ -233,31 +247,30 @@ impl<'a> PushScheduler<'a> {
     /// If a node that may be behind has passed the fence by the answers of all peers, the session is marked as
     /// confirmed, so that they are not asked again. If the last owner has handed the session over instead, the
     /// connection records that.
-    fn handle_fence_passed(&mut self, fence: &Fence, now: Instant) {
-        if fence.handed_over_by().is_none() && self.is_in_doubt(now) {
-            self.core.waits.confirmed.insert(self.session);
+    fn handle_fence_passed(&mut self, session: SessionId, fence: &Fence, now: Instant) {
+        if fence.handed_over_by().is_none() && self.is_in_doubt(session, now) {
+            self.waits.confirmed.insert(session);
         }
-        let Self { core, session } = self;
         if fence.handed_over_by().is_some() {
-            core.attachments.note_parting(*session, Parting::Whole);
+            self.attachments.note_parting(session, Parting::Whole);
         }
         let mut dependencies = fence.awaited.clone();
-        dependencies.meet(core.replica.applied()); // Keeps only what this node has applied.
+        dependencies.meet(self.replica.applied()); // Keeps only what this node has applied.
         if let Some(last_owner) = fence.last_owner {
-            dependencies.advance(last_owner, core.replica.applied().get(last_owner));
+            dependencies.advance(last_owner, self.replica.applied().get(last_owner));
         }
         for (origin, next) in dependencies.iter() {
-            core.follow_journal(origin, next, now);
+            self.follow_journal(origin, next, now);
         }
-        SessionEnd::of(core, *session).check(now);
+        self.check_session_end(session, now);
     }
 
     /// Reports all open pushes again.
-    fn report_open_pushes(&mut self) {
-        let inbox = self.core.replica.inbox(self.session).into_iter();
+    fn report_open_pushes(&mut self, session: SessionId) {
+        let inbox = self.replica.inbox(session).into_iter();
         let open = inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone()));
         for key in open.collect::<Vec<_>>() {
-            self.report_push(&key);
+            self.report_push(session, &key);
         }
     }
 }

@@ -6,8 +6,8 @@ use super::*;
 use crate::{
     id::Principal,
     proto::{
-        Choice, Close, CloseCode, Closures, Detachment, Dismissal, Dismissed, DropCause,
-        Memberships, Presence, TailLimits,
+        Choice, Close, CloseCode, Closures, Detachment, Dismissal, Dismissed, DropCause, Presence,
+        TailLimits,
     },
 };
 
@@ -380,7 +380,7 @@ fn a_snapshot_contains_recent_dismissals_and_who_has_chosen_each_membership() {
     }
     nodes.attach(1);
     let (now, channel) = (nodes.now, TopicName::parse("/channel").unwrap());
-    Memberships::of(nodes.get(1), session()).join(&channel, Choice::CHANNEL, None, now).unwrap();
+    nodes.get(1).join_from(session(), &channel, Choice::CHANNEL, None, now).unwrap();
     let whom = Dismissed::Person { principal: Principal::new("bob").unwrap(), topic: None };
     let dismissal = Dismissal::new(whom, &Close::new(CloseCode::Forbidden, "removed"));
     nodes.get(1).dismiss(dismissal.clone(), now).unwrap();
@@ -452,6 +452,6 @@ fn the_application_joins_a_session_where_it_has_let_it_resume() {
     let core = nodes.get(1);
     core.publish(&room, Recipients::Everyone, "before".into(), now).unwrap();
     core.resume_at(session(), &room, &Position::new());
-    Memberships::of(core, session()).add(&room, now).unwrap();
+    core.join_for_application(session(), &room, now).unwrap();
     assert_eq!(nodes.receive(1, key), 1);
 }

@@ -1,7 +1,7 @@
 //! Tests of partitions that heal.
 
 use super::*;
-use crate::proto::{Choice, Memberships, TailLimits};
+use crate::proto::{Choice, TailLimits};
 
 /// Goal: a node that learns at once that the other side has claimed thousands of its sessions takes them back
 /// one after the other.
@@ -180,11 +180,11 @@ fn a_subscription_at_the_next_node_outranks_a_leave_that_arrives_late() {
     let mut nodes = Nodes::new([1, 2]);
     let (now, channel) = (nodes.now, TopicName::parse("/channel").unwrap());
     nodes.attach(2);
-    Memberships::of(nodes.get(2), session()).join(&channel, Choice::CHANNEL, None, now).unwrap();
+    nodes.get(2).join_from(session(), &channel, Choice::CHANNEL, None, now).unwrap();
     nodes.settle();
-    Memberships::of(nodes.get(2), session()).withdraw(&channel, None, now).unwrap();
+    nodes.get(2).withdraw_choice(session(), &channel, None, now).unwrap();
     nodes.get(1).attach(Some(session()), SessionId::from_bits(99), "/a", &Holder::default(), now);
-    Memberships::of(nodes.get(1), session()).join(&channel, Choice::CHANNEL, None, now).unwrap();
+    nodes.get(1).join_from(session(), &channel, Choice::CHANNEL, None, now).unwrap();
     nodes.settle();
     assert!([1, 2].into_iter().all(|id| nodes.get(id).replica().is_member(session(), &channel)));
 }

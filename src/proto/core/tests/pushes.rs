@@ -142,9 +142,7 @@ fn the_next_owner_begins_no_push_until_the_running_one_is_handled_or_its_runner_
         assert_eq!(nodes.begun(2), []);
         match ending {
             "returns" => nodes.finish(1, 1),
-            "resigns" => {
-                crate::proto::PushScheduler::of(nodes.get(1), session()).resign(&key(1), now)
-            }
+            "resigns" => nodes.get(1).resign_push(session(), &key(1), now),
             _ => nodes.kill(1),
         }
         nodes.settle();

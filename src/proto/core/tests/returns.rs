@@ -180,21 +180,20 @@ fn under_restarts_no_loss_is_silent_and_no_gap_is_false() {
 /// Goal: a subscription begins at its own position, also while the session's former one is still ending.
 #[test]
 fn a_client_that_subscribes_again_at_once_gets_what_follows_its_position() {
-    use crate::proto::{Choice, History, core::Memberships};
+    use crate::proto::{Choice, History};
     let mut nodes = Nodes::new([1, 2]);
     let (now, key) = (nodes.now, nodes.attach(1));
     let channel = TopicName::parse("/b").unwrap();
     nodes.get(1).set_history(vec![("/b".parse().unwrap(), History::default())], now);
     let subscribe = |core: &mut Core| {
-        let mut memberships = Memberships::of(core, session());
-        memberships.join(&channel, Choice::CHANNEL, Some(Position::new()), now).unwrap();
-        memberships.agree(key, &channel);
+        core.join_from(session(), &channel, Choice::CHANNEL, Some(Position::new()), now).unwrap();
+        core.admit(key, &channel);
     };
     subscribe(nodes.get(1));
     nodes.get(1).publish(&channel, Recipients::Everyone, "m".into(), now).unwrap();
     assert_eq!(nodes.receive(1, key), 1);
 
-    Memberships::of(nodes.get(1), session()).withdraw(&channel, None, now).unwrap();
+    nodes.get(1).withdraw_choice(session(), &channel, None, now).unwrap();
     subscribe(nodes.get(1));
     assert_eq!(nodes.receive(1, key), 1);
 }

@@ -1,7 +1,7 @@
 //! For whom a session's pushes wait, and for how long, when frames are lost and links are slow or broken.
 
 use super::*;
-use crate::proto::{core::PushScheduler, pushing::fence::Missing};
+use crate::proto::pushing::fence::Missing;
 
 const STEP: Duration = Duration::from_millis(50);
 
@@ -136,9 +136,9 @@ fn a_push_waits_for_a_last_owner_that_lags_and_the_wait_is_reported() {
     nodes.get(2).finish_push(session(), &key(1), now);
     let attachment = nodes.arrive(3);
     nodes.pass_with(Duration::from_secs(4), NARROW);
-    assert_eq!(PushScheduler::take_overdue(nodes.get(3)), None);
+    assert_eq!(nodes.get(3).take_overdue_wait(), None);
     nodes.pass_with(Duration::from_secs(20), NARROW);
-    let overdue = PushScheduler::take_overdue(nodes.get(3));
+    let overdue = nodes.get(3).take_overdue_wait();
     assert!(matches!(overdue, Some(Missing::Operation(id)) if id.origin.to_bits() == 2));
     assert_eq!((nodes.offer(3, attachment, 2), nodes.begun(3)), (Push::Later, vec![]));
     nodes.settle();
@@ -369,13 +369,13 @@ fn a_node_that_catches_up_answers_no_old_request_again() {
     let (question, now) = (PushKey::question(9, 1), nodes.now);
     let request = Message::binary(&b"\xffexosphere\0r{}"[..]);
     assert_eq!(nodes.get(1).push(attachment, &question, &request, now), Push::Accepted);
-    assert!(PushScheduler::of(nodes.get(1), session()).begin_request(now).is_some());
+    assert!(nodes.get(1).begin_request(session(), now).is_some());
     nodes.get(1).finish_push(session(), &question, now);
     nodes.relink(1, 2);
     for frame in nodes.get(1).poll_transmit(NodeId::from_bits(2), Lane::Journal, usize::MAX, now) {
         let frame = Frame::decode(&frame.to_bytes()).unwrap();
         nodes.get(2).handle_frame(NodeId::from_bits(1), frame, now);
-        assert_eq!(PushScheduler::of(nodes.get(2), session()).begin_request(now), None);
+        assert_eq!(nodes.get(2).begin_request(session(), now), None);
     }
 }
 
