@@ -53,7 +53,10 @@ use super::{
     explain::flight_recorder::{FlightRecorder, SessionEvent},
     limits::check_message,
     log::entry::GAP_KEY,
-    pushing::{posts::Posts, pushes::Pushes, waits::Waits, watches::Watches},
+    pushing::{
+        confirmation_batching::ConfirmationBatching, posts::Posts, pushes::Pushes, waits::Waits,
+        watches::Watches,
+    },
     readers::{attachments::Attachments, large_topics::LargeTopics, subscriptions::Subscriptions},
     replication::{
         dependencies::Dependencies,
@@ -116,6 +119,7 @@ pub struct Core {
     waits: Waits,
     orphans: Orphans,
     pushes: Pushes,
+    confirmations: ConfirmationBatching,
     posts: Posts,
     large: LargeTopics,
     subscriptions: Subscriptions,
@@ -127,9 +131,15 @@ pub struct Core {
     audiences: Audiences,
     /// The flight recorder: recent events, used to explain what became of a message.
     flight_recorder: FlightRecorder,
+    /// The last time that [`Self::set_now`] has received.
+    now: Option<Instant>,
     calendar: Calendar,
     sweeps: SweepTimer,
     queues: Queues,
+    /// True while the replica's queued changes are being handled.
+    is_handling_changes: bool,
+    /// True if this node leaves further pushes to its peers.
+    are_pushes_stopped: bool,
     /// True once this node is about to leave.
     leaving: bool,
 }
@@ -152,6 +162,7 @@ impl Core {
             waits: Waits::default(),
             orphans: Orphans::default(),
             pushes: Pushes::default(),
+            confirmations: ConfirmationBatching::default(),
             posts: Posts::default(),
             large: LargeTopics::default(),
             subscriptions: Subscriptions::default(),
@@ -161,9 +172,12 @@ impl Core {
             watches: Watches::default(),
             audiences: Audiences::default(),
             flight_recorder: FlightRecorder::new(limits.flight),
+            now: None,
             calendar: Calendar::default(),
             sweeps: SweepTimer::default(),
             queues: Queues::default(),
+            is_handling_changes: false,
+            are_pushes_stopped: false,
             leaving: false,
         }
     }
@@ -286,7 +300,7 @@ impl Core {
             return;
         };
         self.attachments.remove(key);
-        self.flight_recorder.set_now(now);
+        self.set_now(now);
         self.flight_recorder.record(session, SessionEvent::Step(What::Detached(why)));
         if let Some(epoch) = self.replica.session(session).map(|session| session.claim.epoch) {
             self.commit(Op::SessionDetached { session, epoch, why }, now);
@@ -333,9 +347,9 @@ impl Core {
         self.leave_with_reason(session, topic, LEFT, now)
     }
 
-    /// Sets the flight recorder's timestamp for the next events. The methods that read and
-    /// acknowledge have no `now` argument.
+    /// Sets the time for the methods that have no `now` argument, such as those that read and acknowledge.
     pub fn set_now(&mut self, now: Instant) {
+        self.now = Some(now);
         self.flight_recorder.set_now(now);
     }
 
@@ -406,7 +420,7 @@ impl Core {
             self.queues.note_published(id);
         }
         let encoded = Encoded::op(id, &op);
-        self.flight_recorder.set_now(now);
+        self.set_now(now);
         self.record_session_effects(self.id, &op, now);
         self.disk.record_time(PRECISION, &self.calendar, now);
         self.disk.record(&encoded);
@@ -424,15 +438,15 @@ impl Core {
     /// Applying an operation to the replica queues a `Change` for each of its effects. Several operations may have been
     /// applied since, so the replica can be ahead of a change.
     fn handle_changes(&mut self, now: Instant) {
-        if self.replica.is_handling_changes() {
+        if self.is_handling_changes {
             return; // Nested handling of thousands of changes would overflow the stack.
         }
-        self.replica.set_handling_changes(true);
+        self.is_handling_changes = true;
         while let Some(change) = self.replica.poll_change() {
             self.audiences.handle_change(&change, &self.replica, self.limits.presence_grace, now);
             self.handle_change(change, now);
         }
-        self.replica.set_handling_changes(false);
+        self.is_handling_changes = false;
         self.watches.handle_ended(&mut self.replica);
         self.schedule_trim(now);
     }

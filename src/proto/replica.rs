@@ -176,8 +176,6 @@ pub struct Replica {
     /// The view of all merged snapshots, which is never taken. Any of these operations may have handled a push.
     merged_snapshot_views: Position,
     changes: VecDeque<Change>,
-    /// True while the core handles `changes`.
-    is_handling_changes: bool,
 }
 
 impl Replica {
@@ -206,7 +204,6 @@ impl Replica {
             untaken_snapshot_view: Position::new(),
             merged_snapshot_views: Position::new(),
             changes: VecDeque::new(),
-            is_handling_changes: false,
         }
     }
 

@@ -71,7 +71,7 @@ impl Core {
         if *self.replica.known() != Position::new() {
             self.sync.wait_for(Awaited::Peers, now);
         }
-        self.flight_recorder.set_now(now);
+        self.set_now(now);
         self.flight_recorder.handle_missed();
         if let Some(today) = self.calendar.at(now) {
             Schedules::restore_ages(&mut self.replica, |id| replay.stored_for(id), today, now);
@@ -92,7 +92,7 @@ impl Core {
             return None; // The replica is incomplete.
         }
         let journal = self.replica.applied().get(self.id);
-        self.disk.poll_work(&self.replica, journal, self.flight_recorder.now())
+        self.disk.poll_work(&self.replica, journal, self.now)
     }
 
     /// Notes that the records of a `Work` batch, and all earlier ones, are on the disk.

@@ -111,9 +111,7 @@ impl Core {
     /// pause.
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
-            Some(_) if self.flight_recorder.now().is_some_and(|now| !self.may_use_lease(now)) => {
-                LeaseState::InDoubt
-            }
+            Some(_) if self.now.is_some_and(|now| !self.may_use_lease(now)) => LeaseState::InDoubt,
             Some(rank) => LeaseState::Holding { epoch: rank.epoch(self.id) },
             None => LeaseState::Waiting,
         }

@@ -31,13 +31,13 @@ impl Core {
     /// Once [`has_handed_over`](Self::has_handed_over) is true, peers have everything accepted earlier.
     pub fn begin_leaving(&mut self) {
         self.leaving = true;
-        if let Some(now) = self.flight_recorder.now() {
+        if let Some(now) = self.now {
             self.check_exclusives(now); // Their last positions belong to what is handed over.
         }
         // Ask every peer to confirm this node's journal at once.
         self.peers.await_copies(usize::MAX, self.replica.applied());
         // Sweep at once, so that other nodes can take over this node's duties.
-        self.sweeps.set(self.flight_recorder.now().or_else(|| self.sweeps.due()));
+        self.sweeps.set(self.now.or_else(|| self.sweeps.due()));
     }
 
     /// Returns an error if this node is about to leave.

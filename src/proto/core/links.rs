@@ -266,8 +266,7 @@ impl Core {
         match lane {
             Lane::Control => peer_state.control.drain(..).collect(),
             Lane::Progress => {
-                if self.pushes.confirmations.take_overdue(now) && self.pushes.has_unstored_pushes()
-                {
+                if self.confirmations.take_overdue(now) && self.pushes.has_unstored_pushes() {
                     self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
                 }
                 self.peers.send_due_batch(peer, now);
@@ -397,7 +396,7 @@ impl Core {
         let op =
             if is_next { self.dependencies.suspend_if_in_doubt(id, op, &self.replica) } else { op };
         if is_next {
-            self.flight_recorder.set_now(now);
+            self.set_now(now);
             self.take_final_messages(&op);
             self.record_session_effects(id.origin, &op, now);
             if let Op::SessionClaimed(claimed) = &op

@@ -119,7 +119,7 @@ impl Core {
             previous_push_at =
                 attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_duplicate);
         }
-        if self.pushes.confirmations.must_request(previous_push_at, now) {
+        if self.confirmations.must_request(previous_push_at, now) {
             self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
         }
         self.acknowledge_pushes(now);
@@ -272,7 +272,7 @@ impl Core {
     /// Returns the rules by which this node batches its requests for confirmations.
     #[cfg(feature = "node")]
     pub(crate) fn confirmation_batching(&self) -> &ConfirmationBatching {
-        &self.pushes.confirmations
+        &self.confirmations
     }
 
     /// Sets whether further operations of the same push are expected. Meanwhile, the driver leaves the lanes in the outputs.

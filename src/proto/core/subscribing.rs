@@ -23,7 +23,7 @@ impl Core {
     ///
     /// Returns also the position at which the subscription begins.
     pub fn subscribe(&mut self, topics: Selection, start: &StartAt) -> (SubscriptionKey, Position) {
-        let today = self.flight_recorder.now().and_then(|now| self.calendar.at(now));
+        let today = self.now.and_then(|now| self.calendar.at(now));
         let begun = self.subscriptions.insert(topics, start, &self.replica, today.map(Time::of));
         self.announce_needs();
         begun
@@ -86,13 +86,7 @@ impl Core {
             }
             end.meet(&before); // Messages that are not applied yet will arrive as new ones.
         }
-        self.replica.topics().page(
-            topic,
-            reader,
-            end,
-            (at_most, PAGE_BYTES),
-            self.flight_recorder.now(),
-        )
+        self.replica.topics().page(topic, reader, end, (at_most, PAGE_BYTES), self.now)
     }
 }
 

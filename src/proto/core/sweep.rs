@@ -257,7 +257,7 @@ impl Core {
         // A snapshot that is being restored, and changes that wait, hold keys of topics.
         if self.replica.topics().named() <= limit
             || self.restoring.is_some()
-            || self.replica.is_handling_changes()
+            || self.is_handling_changes
         {
             return;
         }

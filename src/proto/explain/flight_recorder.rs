@@ -107,11 +107,6 @@ impl FlightRecorder {
         self.began.get_or_insert(now);
     }
 
-    /// Returns the time of the current event.
-    pub(in crate::proto) fn now(&self) -> Option<Instant> {
-        self.now
-    }
-
     /// Records an event of a session in a bounded ring, and counts it if it is a gap. Nothing is recorded until the
     /// recorder has been given a time. If an old event is evicted, the record is complete only since that event.
     pub(in crate::proto) fn record(&mut self, session: SessionId, happened: SessionEvent) {

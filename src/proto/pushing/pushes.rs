@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{confirmation_batching::ConfirmationBatching, durability::StoredPush};
+use super::durability::StoredPush;
 use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId},
     message::Message,
@@ -59,9 +59,6 @@ pub(crate) struct Pushes {
     ended: Vec<SessionId>,
     /// The sessions to be closed once all their pushes are handled.
     closing: BTreeMap<SessionId, CloseReason>,
-    pub(crate) confirmations: ConfirmationBatching,
-    /// True if this node leaves further pushes to its peers.
-    pub(crate) is_stopped: bool,
 }
 
 /// The output queues of [`Pushes`].

@@ -9,15 +9,6 @@ use crate::{
 };
 
 impl Replica {
-    /// Returns whether the core is handling changes. Changes that it causes meanwhile are queued.
-    pub(in crate::proto) fn is_handling_changes(&self) -> bool {
-        self.is_handling_changes
-    }
-
-    pub(in crate::proto) fn set_handling_changes(&mut self, is_handling_changes: bool) {
-        self.is_handling_changes = is_handling_changes;
-    }
-
     /// Returns whether a push that is new to `session` was accepted by `earlier`, a session of the same user.
     /// That one may be closed.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node reads `was`"))]

@@ -155,7 +155,7 @@ impl Core {
         now: Instant,
     ) {
         let Restoration { buffered_ops, .. } = restoration;
-        self.flight_recorder.set_now(now);
+        self.set_now(now);
         self.flight_recorder.handle_missed();
         self.disk.request_checkpoint();
         self.peers.tails.skip(applied_before, self.replica.applied());

@@ -182,7 +182,7 @@ impl Core {
 
     /// Lets this node begin no further push that a peer could run instead, because it is about to shut down.
     pub(crate) fn stop_beginning_pushes(&mut self) {
-        self.pushes.is_stopped = true;
+        self.are_pushes_stopped = true;
     }
 
     /// Returns the last open push for a handler that the client has sent before the request `key`.
@@ -197,7 +197,7 @@ impl Core {
     /// `is_request` is true for a request about channels, such as a subscription. A node that is stopping still begins
     /// those, but leaves the pushes for handlers to its peers, if it has any.
     fn may_begin_push(&mut self, session: SessionId, is_request: bool, now: Instant) -> bool {
-        let is_stopping = self.pushes.is_stopped && !is_request && !self.peers.linked().is_empty();
+        let is_stopping = self.are_pushes_stopped && !is_request && !self.peers.linked().is_empty();
         if self.replica.owner(session) != Some(self.id) || self.leaving || is_stopping {
             return false;
         }

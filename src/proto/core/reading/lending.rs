@@ -69,6 +69,7 @@ impl Core {
         let must_hurry =
             live.has_delaying_reader && self.needs_prompt_confirmation([live.topic].into_iter());
         if let Some(log) = log.filter(|log| !must_hurry && live.can_append(log)) {
+            self.now = Some(now); // `set_now` would borrow the whole core.
             self.flight_recorder.set_now(now);
             let has_grown = live.append(log, now, self.flight_recorder.micros());
             return if has_grown { live.take_waiting() } else { Vec::new() };

@@ -424,7 +424,7 @@ fn a_frozen_readers_node_delays_an_acknowledgement_until_the_next_beats() {
         (0..110).for_each(|_| nodes.publish(1));
         let now = nodes.now;
         if is_shared {
-            (0..110).for_each(|_| _ = nodes.get(1).pushes.confirmations.must_request(None, now));
+            (0..110).for_each(|_| _ = nodes.get(1).confirmations.must_request(None, now));
         }
         let attachment = nodes.get(1).attachment_of(SessionId::from_bits(98)).unwrap();
         assert!(is_acknowledged(&mut nodes, attachment));
