@@ -23,6 +23,7 @@ mod start_error;
 mod startup;
 mod statistics;
 mod urls;
+mod warnings;
 
 use std::{
     fmt,

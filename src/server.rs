@@ -6,8 +6,10 @@
 //! `proto`, not here.
 
 mod attaching;
+mod cluster_id;
 mod dispatch;
 mod encoding;
+mod failover;
 pub(crate) mod feed;
 #[cfg(feature = "grpc")]
 mod grpc;
@@ -16,6 +18,7 @@ pub(crate) mod http;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 mod keyed;
 mod mark_timer;
+mod pending_connects;
 mod poll;
 pub(crate) mod presence;
 mod request;
@@ -26,11 +29,13 @@ mod signals;
 pub(crate) mod socketio;
 mod stock;
 mod stream;
+mod upload_pool;
 pub(crate) mod websocket;
 mod write_queue;
 
 #[cfg(feature = "live")]
 pub(crate) use self::http::responses::refused_sign_in;
+pub(crate) use cluster_id::ClusterId;
 pub(crate) use dispatch::Server;
 pub(crate) use encoding::{framing::Framing, greeting::Greeting};
 pub(crate) use feed::Feed;
@@ -50,7 +55,6 @@ pub(crate) use http::{
 pub(crate) use request::{
     allowed_origin::AllowedOrigin,
     client_version::ClientVersion,
-    cluster_id::ClusterId,
     connect_policy::{BrowserCookies, ConnectPolicy, lasting},
     cookies::{CookieDomain, Cookies},
     host::Hosts,
@@ -58,8 +62,8 @@ pub(crate) use request::{
     origin::Origin,
     parameters::Parameters,
     received::{Posted, ReceiveError, receive},
-    upload_pool::{NoRoom, Reservation, UploadPool},
 };
+pub(crate) use upload_pool::{NoRoom, Reservation, UploadPool};
 pub(crate) use websocket::{
     FrameReader, Incoming, Socket, SocketError, subprotocols::Subprotocols,
 };

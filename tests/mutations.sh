@@ -166,7 +166,7 @@ mutate 'a departed session may be told to be a member' replica/apply.rs \
 mutate 'a session that left departs nowhere' core/sweep.rs \
   's/self\.end_departed_memberships\(key, now\);//' \
   a_session_that_has_left_does_not_keep_messages_from_being_settled
-mutate 'a session rejoins behind what it has yet to get' core/reading/memberships.rs \
+mutate 'a session rejoins behind what it has yet to get' core/memberships.rs \
   's/unread\.or\(from\)/unread.filter(|_| false).or(from)/' \
   a_session_that_rejoins_before_it_departs_misses_nothing
 mutate 'nobody asks for what is missing' core/sweep.rs \
@@ -206,7 +206,7 @@ mutate 'a takeover says nothing of what it follows' replication/dependencies.rs 
   's/if \*followed >= next/if true || *followed >= next/'
 mutate 'a fence waits for no operation' pushing/fence.rs \
   's/\.missing\(&self\.awaited\)/.missing(&Position::new())/'
-mutate 'every node tells the handler' core/pushes/scheduler.rs \
+mutate 'every node tells the handler' core/push_scheduler.rs \
   's/if core\.replica\.owner\(\*session\) != Some\(core\.id\) \|\|/if/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
 mutate 'a handover names no running push' core/takeover.rs \
   's/released\.running = wait\.running;/released.running = Running::default();/'
@@ -267,7 +267,7 @@ mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
 mutate 'a session expires on a node that catches up' core/sweep.rs \
   's/PushScheduler::of\(self, session\)\.raise_fence_if_in_doubt\(now\);//' \
   a_node_that_catches_up_asks_its_peers_before_a_session_expires
-mutate 'a push of another node raises no fence' core/pushes/scheduler.rs \
+mutate 'a push of another node raises no fence' core/push_scheduler.rs \
   's/\.is_some_and\(is_foreign\)/$& && false/' \
   a_push_just_after_a_partition_runs_once
 mutate 'a skipped number raises no fence' core/pushes.rs \
@@ -281,7 +281,7 @@ mutate 'a push that is handled before it is accepted opens' pushing/inbox.rs \
 mutate 'what follows the forgotten waits for ever' core/sweep.rs \
   's/self\.give_up_waiting\(now\);//' \
   an_operation_with_an_unknown_dependency_is_applied_after_a_timeout
-mutate 'what a push led to does not follow the push' core/pushes/scheduler.rs \
+mutate 'what a push led to does not follow the push' core/push_scheduler.rs \
   's/if !core\.replica\.is_retired\(id\.origin\) \{/if false {/' \
   the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes
 mutate 'what a live node has is given up' replication/dependencies.rs \
@@ -299,10 +299,10 @@ mutate 'a session waits for ever for what another node handled' core/sweep.rs \
 mutate 'a session is closed whatever it has pushed' core/pushes.rs \
   's/if self\.is_idle\(session\) \{/if true {/' \
   a_session_ends_once_all_its_pushes_are_handled
-mutate 'the last messages of a session wait for its last owner' core/reading/final_messages.rs \
+mutate 'the last messages of a session wait for its last owner' core/final_messages.rs \
   's/fence\.blocks_delivery = false;//' \
   a_client_that_moves_while_its_session_ends_gets_its_last_messages
-mutate 'a node whose claim came late was no owner' core/disk/recording.rs \
+mutate 'a node whose claim came late was no owner' core/recording.rs \
   's/known > claim && known\.node != node/$& \&\& false/' \
   a_dead_node_whose_claim_came_late_may_have_sent_a_gap
 mutate 'an answer counts only while its push is open' core.rs \
@@ -345,7 +345,7 @@ whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/d
   's/self\.finish_pushes\(end\)\.await;//'
 whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushing/waits.rs \
   's/ \|\| !wait\.running\.is_empty\(\)//'
-whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/pushes/session_end.rs \
+whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/session_end.rs \
   's/if !is_elsewhere && core\.is_idle\(\*session\) \{/if true {/'
 whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \
   's/let queue = if matches!\(call, Call::Request\)/$& \&\& false/'

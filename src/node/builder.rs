@@ -535,7 +535,7 @@ async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<
 
 /// Starts the tasks that maintain the hub: its warnings, its probes and its sweeper.
 fn start_upkeep(hub: &Arc<Hub>, tasks: &Tasks, span: &tracing::Span) {
-    tasks.spawn(span.clone(), super::limits::warnings::watch(Arc::clone(hub)));
+    tasks.spawn(span.clone(), super::warnings::watch(Arc::clone(hub)));
     hub.start_probes(span.clone());
     let swept = Arc::clone(hub);
     tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });

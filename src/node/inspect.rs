@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use super::{Limits, Node, limits::warnings, operator_requests::OperatorRequest};
+use super::{Limits, Node, operator_requests::OperatorRequest, warnings};
 use crate::{
     app::route::RouteInfo,
     base::{clock, system::process},

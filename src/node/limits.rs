@@ -1,7 +1,5 @@
 //! [`Limits`]: how much a node accepts and keeps, and for how long.
 
-pub(super) mod warnings;
-
 use std::{num::NonZeroUsize, ops::RangeInclusive, time::Duration};
 
 use thiserror::Error;

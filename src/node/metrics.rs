@@ -7,7 +7,7 @@
 
 use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
-use super::{Node, limits::warnings, statistics::transport_name};
+use super::{Node, statistics::transport_name, warnings};
 use crate::{
     app::route::CallCount,
     hub::{LoadFigures, Statistics, Times},

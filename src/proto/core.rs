@@ -17,21 +17,31 @@
 //! message is published, and serves as its idempotency key. To *follow* operations is to make all nodes apply this
 //! node's next operations only after them.
 
+mod delayed_confirmation;
 mod disk;
 mod exclusive;
+mod final_messages;
 mod fleeting;
+mod lending;
 mod limits;
 mod links;
 mod management;
+mod memberships;
 mod outputs;
 mod pauses;
+mod posts;
 mod presence;
+mod push_scheduler;
 mod pushes;
 mod reading;
+mod receipts;
+mod recording;
 mod released;
 mod reports;
+mod restoration;
 mod retirement;
 mod schedules;
+mod session_end;
 mod subscribing;
 mod sweep;
 mod takeover;
@@ -51,7 +61,7 @@ use super::{
     Replica, SessionRecord, Time, TopicKey, View, What,
     duties::{exclusives::Exclusives, schedules::Schedules, sweep_timer::SweepTimer},
     explain::flight_recorder::{FlightRecorder, SessionEvent},
-    limits::check_message,
+    limits::{CoreLimits, Refused, check_message},
     log::entry::GAP_KEY,
     pushing::{
         confirmation_batching::ConfirmationBatching, posts::Posts, pushes::Pushes, waits::Waits,
@@ -76,10 +86,9 @@ use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
 };
-use disk::restoration::Restoration;
 use outputs::Queues;
+use restoration::Restoration;
 
-use super::limits::{CoreLimits, Refused};
 pub use outputs::{CoreEvent, Ended, Outputs};
 pub use pushes::Push;
 

@@ -19,22 +19,21 @@ use tracing::{Span, debug_span};
 
 use super::{
     Body, ConnectPolicy, Feed, Negotiation, Purpose, attaching,
+    failover::FailoverCheck,
     http::responses,
+    pending_connects::{PendingConnect, PendingConnects},
     poll::poller::Polls,
     request::{
         connect_policy::BrowserCookies,
-        failover::FailoverCheck,
         local::{PageOfPeer, location_of},
         negotiation::{is_probe, is_upgrade},
-        pending_connects::{PendingConnect, PendingConnects},
         preflight::answer_preflight,
     },
     script, stock,
     stream::Stream,
-    websocket,
     websocket::{
-        upgraded,
-        upgraded::{BareUpgrade, SessionUpgrade},
+        self,
+        upgraded::{self, BareUpgrade, SessionUpgrade},
     },
 };
 use crate::{

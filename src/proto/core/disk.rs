@@ -5,8 +5,6 @@
 //! count as dead after a while, and their sessions are adopted, as after any other death.
 
 pub(super) mod ages;
-pub(super) mod recording;
-pub(super) mod restoration;
 
 use std::time::{Duration, Instant};
 

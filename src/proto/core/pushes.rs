@@ -4,11 +4,6 @@
 //! is stored safely enough to be acknowledged. `key.answered()` is set if the push is the client's reply to a request
 //! of the server. To *follow* operations is to make all nodes apply this node's next operations only after them.
 
-pub(super) mod posts;
-mod receipts;
-pub(super) mod scheduler;
-pub(super) mod session_end;
-
 use std::time::Instant;
 
 use super::{AttachmentKey, Core, Refused, check_message};
@@ -250,7 +245,7 @@ impl Core {
     /// Acknowledges a push with the durability level that it has reached, and wakes its connection. If the push came in
     /// a post, a separate request of the client, the acknowledgement goes into the answer to that post instead of over
     /// the connection.
-    fn acknowledge_push(&mut self, push: UnacknowledgedPush) {
+    pub(super) fn acknowledge_push(&mut self, push: UnacknowledgedPush) {
         let (key, post) = (push.attachment, push.post);
         let mut acknowledgement = Some(push.acknowledgement(self.id, &self.peers, &self.disk));
         if let Some(post) = post {

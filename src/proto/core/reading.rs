@@ -3,11 +3,7 @@
 //! The *flight recorder* keeps the sessions' diagnostic history. A *watch* waits until a message is acknowledged.
 //! `Attachments::follow` starts, updates or stops a connection's reader of a topic, to match the session's membership.
 
-pub(super) mod delayed_confirmation;
-pub(super) mod final_messages;
 pub(super) mod graceful_disconnect;
-pub(super) mod lending;
-pub(super) mod memberships;
 
 use std::time::{Duration, Instant};
 

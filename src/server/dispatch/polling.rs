@@ -17,11 +17,12 @@ use crate::{
         Body, ClientVersion, ConnectionPermit, Greeting, Negotiation, Purpose, attaching,
         encoding::dialect::Dialect,
         http::responses,
+        pending_connects::PendingConnect,
         poll::{
             long_poll::LongPoll,
             poller::{AcceptedPoll, Connection, MissedAnswer, Poller},
         },
-        request::{local::is_kept_by_client, pending_connects::PendingConnect},
+        request::local::is_kept_by_client,
     },
 };
 

@@ -41,7 +41,7 @@ impl CookieDomain {
     }
 
     /// Returns whether a browser sends the cookie to a host, which is in lower case.
-    pub(super) fn covers(&self, host: &str) -> bool {
+    pub(in crate::server) fn covers(&self, host: &str) -> bool {
         host.strip_suffix(&self.0).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
     }
 }
@@ -94,7 +94,7 @@ impl Cookies {
         Self { domain, ..self }
     }
 
-    pub(super) fn domain(&self) -> Option<&CookieDomain> {
+    pub(in crate::server) fn domain(&self) -> Option<&CookieDomain> {
         self.domain.as_ref()
     }
 

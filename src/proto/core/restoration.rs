@@ -17,11 +17,11 @@
 
 use std::{collections::BTreeSet, time::Instant};
 
+use super::{Core, Lane};
 use crate::{
     id::{MessageId, NodeId},
     proto::{
         Op, Position, Threshold,
-        core::{Core, Lane},
         duties::sweep_timer::PAUSE,
         replica::SnapshotMerge,
         wire::{Encoded, SnapshotPart},
@@ -34,7 +34,7 @@ const MAX_HELD: usize = 16_384;
 
 /// A snapshot that is being restored.
 #[derive(Debug)]
-pub(in crate::proto::core) struct Restoration {
+pub(super) struct Restoration {
     restoring: SnapshotMerge,
     /// When to restore the next part.
     due: Instant,
@@ -48,12 +48,12 @@ pub(in crate::proto::core) struct Restoration {
 
 impl Restoration {
     /// Returns when to restore the next part.
-    pub(in crate::proto::core) fn due(&self) -> Instant {
+    pub(super) fn due(&self) -> Instant {
         self.due
     }
 
     /// Holds back an operation of another node until the snapshot is restored. Drops it if the buffer is full.
-    pub(in crate::proto::core) fn hold(&mut self, id: MessageId, op: Op, encoded: Encoded) {
+    pub(super) fn hold(&mut self, id: MessageId, op: Op, encoded: Encoded) {
         let is_full =
             self.buffered_ops.len() >= MAX_HELD || encoded.cost() > self.buffer_room_bytes;
         if !Threshold::HeldOperations.is_crossed_if(is_full) {
@@ -66,7 +66,7 @@ impl Restoration {
 impl Core {
     /// Stores part `index` of the snapshot `number` of `peer`, and begins the restore once that snapshot is complete. A
     /// snapshot that is being restored counts against the memory limit for snapshots.
-    pub(in crate::proto::core) fn handle_part(
+    pub(super) fn handle_part(
         &mut self,
         peer: NodeId,
         number: u64,
@@ -83,7 +83,7 @@ impl Core {
     }
 
     /// Restores the next part of a snapshot, if it is time.
-    pub(in crate::proto::core) fn continue_restoration(&mut self, now: Instant) {
+    pub(super) fn continue_restoration(&mut self, now: Instant) {
         let Some(mut restoration) = self.restoring.take_if(|restoration| restoration.due <= now)
         else {
             return;
@@ -107,7 +107,7 @@ impl Core {
     }
 
     /// Restores all complete snapshots without pausing, as this node may be about to stop.
-    pub(in crate::proto::core) fn finish_restorations(&mut self, now: Instant) {
+    pub(super) fn finish_restorations(&mut self, now: Instant) {
         while let Some(restoration) = &mut self.restoring {
             restoration.due = now;
             self.continue_restoration(now);

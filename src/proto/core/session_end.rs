@@ -21,11 +21,11 @@
 
 use std::time::{Duration, Instant};
 
+use super::{Core, Ended};
 use crate::{
     id::{PushKey, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold,
-        core::{Core, Ended},
         sessions::attributes::{DONE, ENDED},
     },
 };
@@ -87,11 +87,7 @@ impl Core {
 
     /// Repeats another node's close of a session that this node has owned. After a long partition, that node has forgotten
     /// its close, and a claim that this node made meanwhile revives the session there.
-    pub(in crate::proto::core) fn repeat_foreign_close(
-        &mut self,
-        session: SessionId,
-        now: Instant,
-    ) {
+    pub(super) fn repeat_foreign_close(&mut self, session: SessionId, now: Instant) {
         let Some(closed) = self.replica.closed(session) else { return };
         if closed.by.origin != self.id && self.restoring.is_none() {
             let Closed { owner, reason, .. } = closed;
@@ -124,11 +120,7 @@ impl Core {
     /// Continues a close that was deferred, because the closing node did not know all pushes of the session. Some node
     /// must handle those pushes, and then close the session again. If the owner is gone, or has accepted none of them
     /// and so may have dropped the session, this node claims the session, at most once in each `OWNER_TIMEOUT`.
-    pub(in crate::proto::core) fn continue_deferred_close(
-        &mut self,
-        session: SessionId,
-        now: Instant,
-    ) {
+    pub(super) fn continue_deferred_close(&mut self, session: SessionId, now: Instant) {
         let Some(close) = self.replica.deferred_close(session) else { return };
         let Some(owner) = self.replica.owner(session) else { return };
         let mut open = self.replica.inbox(session).into_iter().flat_map(Inbox::open);
@@ -158,11 +150,7 @@ impl Core {
     }
 
     /// Keeps the session open, because its client is back.
-    pub(in crate::proto::core) fn handle_client_return(
-        &mut self,
-        session: SessionId,
-        now: Instant,
-    ) {
+    pub(super) fn handle_client_return(&mut self, session: SessionId, now: Instant) {
         self.pushes.cancel_close(session);
         self.set_session_flag(session, DONE, Flag::Removed, now);
     }
@@ -171,7 +159,7 @@ impl Core {
     /// an earlier close was deferred, or if the application has ended it. In the last case, a client that is connected
     /// here gets its final messages, and is disconnected. In all cases, the owner closes the session once its pushes
     /// are handled.
-    pub(in crate::proto::core) fn check_session_end(&mut self, session: SessionId, now: Instant) {
+    pub(super) fn check_session_end(&mut self, session: SessionId, now: Instant) {
         if self.has_attribute(session, DONE) == Some(true)
             && self.replica.owner(session) == Some(self.id)
         {
@@ -200,11 +188,7 @@ impl Core {
     }
 
     /// Closes an ended session that has waited for its owner, or waits for its remaining pushes.
-    pub(in crate::proto::core) fn handle_owner_timeout(
-        &mut self,
-        session: SessionId,
-        now: Instant,
-    ) {
+    pub(super) fn handle_owner_timeout(&mut self, session: SessionId, now: Instant) {
         Threshold::OwnerTime.record_crossed();
         self.close_when_idle(session, CloseReason::Application, now);
     }

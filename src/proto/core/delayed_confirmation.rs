@@ -46,7 +46,7 @@ impl Core {
     }
 
     /// Reports to the peers for which topics no receipt waits any more.
-    pub(in crate::proto::core) fn announce_unawaited_topics(&mut self) {
+    pub(super) fn announce_unawaited_topics(&mut self) {
         for topic in self.watches.take_unawaited() {
             let is_awaited = false;
             self.announce_awaited_topic(&topic, is_awaited);
@@ -54,7 +54,7 @@ impl Core {
     }
 
     /// Sends a newly linked peer the topics in which receipts of this node wait.
-    pub(in crate::proto::core) fn send_awaited_topics(&mut self, peer: NodeId) {
+    pub(super) fn send_awaited_topics(&mut self, peer: NodeId) {
         self.peers.push_control(peer, Encoded::awaits(None, false));
         for topic in self.watches.awaited.keys() {
             self.peers.push_control(peer, Encoded::awaits(Some(topic), true));
@@ -64,7 +64,7 @@ impl Core {
     /// Records whether receipts on `peer` wait for messages of `topic`, so that this node's clients must confirm them
     /// promptly. Without a topic, the peer starts an empty list. If its list grows too long, it becomes `None`, which
     /// means that all topics count as awaited.
-    pub(in crate::proto::core) fn handle_awaits(
+    pub(super) fn handle_awaits(
         &mut self,
         peer: NodeId,
         topic: Option<TopicName>,
@@ -87,11 +87,7 @@ impl Core {
     ///
     /// Only a client that may delay its confirmations is asked. The reason is a gap or a private message in the batch,
     /// a topic that the session is leaving, or a topic whose confirmations are urgent.
-    pub(in crate::proto::core) fn take_confirmation_request(
-        &mut self,
-        key: AttachmentKey,
-        batch: &Batch,
-    ) -> bool {
+    pub(super) fn take_confirmation_request(&mut self, key: AttachmentKey, batch: &Batch) -> bool {
         let is_due = self.attachments.get(key).is_some_and(|attachment| {
             let may_delay = attachment.is_patient();
             may_delay
@@ -108,7 +104,7 @@ impl Core {
     ///
     /// They must if the logs use more than half of their memory, or if unread messages may expire before an absent
     /// session does. They also must if a topic's log is filling up, or if a receipt on any node waits for its messages.
-    pub(in crate::proto::core) fn needs_prompt_confirmation(
+    pub(super) fn needs_prompt_confirmation(
         &self,
         mut keys: impl Iterator<Item = TopicKey>,
     ) -> bool {

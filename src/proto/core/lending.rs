@@ -5,8 +5,8 @@
 //!
 //! After each input, a driver that lends does this, in this order:
 //!
-//! 1. It takes back each lent attachment that has ended, or is in [`Outputs::wakes`](crate::proto::core::Outputs::wakes).
-//! 2. It supplies each topic in [`Outputs::lent`](crate::proto::core::Outputs::lent).
+//! 1. It takes back each lent attachment that has ended, or is in [`Outputs::wakes`](super::Outputs::wakes).
+//! 2. It supplies each topic in [`Outputs::lent`](super::Outputs::lent).
 //!
 //! So a lent reader never gets a message before older output of the core.
 //!
@@ -15,7 +15,8 @@
 
 use std::time::Instant;
 
-use crate::proto::{AttachmentKey, LiveTopic, Loan, TopicKey, core::Core};
+use super::Core;
+use crate::proto::{AttachmentKey, LiveTopic, Loan, TopicKey};
 
 impl Core {
     /// Returns the topic to which an attachment should be lent: the only one from which it has read lately.

@@ -12,7 +12,7 @@ const BUSY_AFTER: Duration = Duration::from_millis(500);
 
 /// Counts the requests to connect that have no answer yet.
 #[derive(Debug, Default)]
-pub(in crate::server) struct PendingConnects(Mutex<Option<BusyPeriod>>);
+pub(super) struct PendingConnects(Mutex<Option<BusyPeriod>>);
 
 /// A period in which at least one request was waiting at all times.
 #[derive(Debug)]
@@ -23,15 +23,15 @@ struct BusyPeriod {
 
 /// One request that waits, until this is dropped.
 #[derive(Debug)]
-pub(in crate::server) struct PendingConnect<'a>(&'a PendingConnects);
+pub(super) struct PendingConnect<'a>(&'a PendingConnects);
 
 impl PendingConnects {
-    pub(in crate::server) fn enter(&self, now: Instant) -> PendingConnect<'_> {
+    pub(super) fn enter(&self, now: Instant) -> PendingConnect<'_> {
         self.0.lock().get_or_insert(BusyPeriod { since: now, requests: 0 }).requests += 1;
         PendingConnect(self)
     }
 
-    pub(in crate::server) fn is_busy(&self, now: Instant) -> bool {
+    pub(super) fn is_busy(&self, now: Instant) -> bool {
         self.0.lock().as_ref().is_some_and(|period| now > period.since + BUSY_AFTER)
     }
 }

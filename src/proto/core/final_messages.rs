@@ -8,12 +8,10 @@
 
 use std::sync::Arc;
 
+use super::{Core, CoreEvent};
 use crate::{
     id::{Cause, SessionId, TopicName},
-    proto::{
-        Batch, Budget, CloseReason, Entry, Op,
-        core::{Core, CoreEvent},
-    },
+    proto::{Batch, Budget, CloseReason, Entry, Op},
 };
 
 /// The budget for a session's final messages. It is more than a topic keeps by default.
@@ -23,7 +21,7 @@ impl Core {
     /// Reads all unread messages of a session that `op` is about to end, if its client is connected here.
     ///
     /// This applies only if the application has ended the session, or if `op` repeats a close that was deferred.
-    pub(in crate::proto::core) fn take_final_messages(&mut self, op: &Op) {
+    pub(super) fn take_final_messages(&mut self, op: &Op) {
         if let &Op::SessionClosed { session, reason, .. }
         | &Op::ClosedKnowing { session, reason, .. } = op
             && (reason == CloseReason::Application
@@ -37,7 +35,7 @@ impl Core {
     ///
     /// If the handler's `ready` has not accepted the session, the client gets only the answers to its pushes, and their
     /// acknowledgements.
-    pub(in crate::proto::core) fn read_final_messages(&mut self, session: SessionId) {
+    pub(super) fn read_final_messages(&mut self, session: SessionId) {
         let Some(key) = self.attachment_of(session) else { return };
         if let Some(fence) = self.waits.fence_mut(session) {
             // The last owner's report would come too late. A repeated message is better than a lost one.
@@ -74,10 +72,7 @@ impl Core {
     }
 
     /// Returns the notices about a session's pushes and channels that its client has not confirmed.
-    pub(in crate::proto::core) fn unconfirmed_notices(
-        &self,
-        session: SessionId,
-    ) -> Vec<Arc<Entry>> {
+    pub(super) fn unconfirmed_notices(&self, session: SessionId) -> Vec<Arc<Entry>> {
         let Some(private_topic) = self.replica.topics().by_name(&TopicName::private(session))
         else {
             return Vec::new();

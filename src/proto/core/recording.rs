@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
+use super::Core;
 use crate::{
     id::{MessageId, NodeId, SessionId},
     proto::{
-        CloseReason, NodeEvent, Op, Parting, Presence, SessionRecord, What, core::Core,
+        CloseReason, NodeEvent, Op, Parting, Presence, SessionRecord, What,
         explain::flight_recorder::SessionEvent,
     },
 };
@@ -14,12 +15,7 @@ impl Core {
     /// Records what an operation of `node` does to a session, before it is applied: departures for presence, joins and
     /// leaves for the flight recorder (the sessions' diagnostic history), and connects and disconnects for the
     /// application.
-    pub(in crate::proto::core) fn record_session_effects(
-        &mut self,
-        node: NodeId,
-        op: &Op,
-        now: Instant,
-    ) {
+    pub(super) fn record_session_effects(&mut self, node: NodeId, op: &Op, now: Instant) {
         self.audiences.departures.handle_op(
             node,
             op,
@@ -85,11 +81,7 @@ impl Core {
     }
 
     /// Records the end of a session.
-    pub(in crate::proto::core) fn record_session_closed(
-        &mut self,
-        session: &SessionRecord,
-        reason: CloseReason,
-    ) {
+    pub(super) fn record_session_closed(&mut self, session: &SessionRecord, reason: CloseReason) {
         self.pushes.note_ended(session.id);
         self.flight_recorder.record(session.id, SessionEvent::Step(What::Closed(reason)));
         let (session, node) = (session.id, session.claim.node);
@@ -101,7 +93,7 @@ impl Core {
     }
 
     /// Records that another node claimed a session of this node.
-    pub(in crate::proto::core) fn record_claim_lost(&mut self, session: SessionId) {
+    pub(super) fn record_claim_lost(&mut self, session: SessionId) {
         let by = self.replica.owner(session);
         if let Some(by) = by.filter(|by| *by != self.id) {
             self.flight_recorder.record(session, SessionEvent::Step(What::Claimed { by }));

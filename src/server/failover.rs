@@ -7,19 +7,22 @@ use std::{
 
 use http::{Uri, header, request::Parts};
 
-use super::{allowed_origin::AllowedOrigin, cookies::Cookies};
-use crate::{base::logging::warn, hub::Hub, server::http::responses};
+use super::{
+    http::responses,
+    request::{allowed_origin::AllowedOrigin, cookies::Cookies},
+};
+use crate::{base::logging::warn, hub::Hub};
 
 /// Gives each warning once. It assumes that the other nodes have the same settings as this one.
 #[derive(Debug, Default)]
-pub(in crate::server) struct FailoverCheck {
+pub(super) struct FailoverCheck {
     has_warned_of_cookies: AtomicBool,
     has_warned_of_origin: AtomicBool,
 }
 
 impl FailoverCheck {
     /// Warns if a browser would not send its cookie to all public URLs.
-    pub(in crate::server) fn check_cookies(&self, cookies: &Cookies, hub: &Hub) {
+    pub(super) fn check_cookies(&self, cookies: &Cookies, hub: &Hub) {
         let mut hosts: BTreeSet<_> =
             hub.public_urls().read().remote().filter_map(host_of).collect();
         match cookies.domain() {
@@ -42,7 +45,7 @@ impl FailoverCheck {
     }
 
     /// Warns if a public URL would refuse the page that connects with this request.
-    pub(in crate::server) fn check_page(&self, request: &Parts, allowed: &[String], hub: &Hub) {
+    pub(super) fn check_page(&self, request: &Parts, allowed: &[String], hub: &Hub) {
         if self.has_warned_of_origin.load(Ordering::Relaxed) || responses::allows_all(allowed) {
             return;
         }

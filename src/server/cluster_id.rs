@@ -4,7 +4,8 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::request::Parts;
 use ring::hmac;
 
-use crate::{proto::wire::postman::CLUSTER_ID, server::Parameters};
+use super::Parameters;
+use crate::proto::wire::postman::CLUSTER_ID;
 
 /// The name of a cluster for its clients: one tag for each accepted secret, with dots between them. Two nodes that can
 /// link share a tag, also while their secret is being replaced.
@@ -32,7 +33,7 @@ impl ClusterId {
     }
 
     /// Returns whether a request expects another cluster.
-    pub(in crate::server) fn is_misdirected(&self, request: &Parts) -> bool {
+    pub(super) fn is_misdirected(&self, request: &Parts) -> bool {
         let parameters = Parameters::new(&request.uri, &request.headers);
         parameters.has(CLUSTER_ID)
             && !parameters.get(CLUSTER_ID, Self::MAX_CHARS).is_some_and(|id| self.shares_tag(&id))

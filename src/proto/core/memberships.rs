@@ -49,7 +49,7 @@ impl Core {
 
     /// Lets the session read a topic. `choice` records who asked for that, the application or the client. If the client
     /// has reconnected with a position in this topic (see [`Core::resume_at`]), it reads from there.
-    pub(in crate::proto::core) fn join_as(
+    pub(super) fn join_as(
         &mut self,
         session: SessionId,
         topic: &TopicName,
@@ -173,7 +173,7 @@ impl Core {
     }
 
     /// Takes a member out of a topic. It still gets the messages before `until`. A channel ends with `reason`.
-    pub(in crate::proto::core) fn leave_at(
+    pub(super) fn leave_at(
         &mut self,
         session: SessionId,
         topic: &TopicName,
@@ -240,7 +240,7 @@ impl Core {
 
     /// Lets one node notify the handler of a channel that has begun or ended: the session's owner if it is live, or
     /// else the deciding node `by`.
-    pub(in crate::proto::core) fn handle_channel_changed(
+    pub(super) fn handle_channel_changed(
         &mut self,
         session: SessionId,
         topic: TopicName,
@@ -316,7 +316,7 @@ impl Core {
 
     /// Queues the event that notifies the client of a channel's end. A membership without a recorded choice may be a
     /// channel, so it gets the event too. Clients ignore notices about channels that they do not have.
-    pub(in crate::proto::core) fn report_channel_end(
+    pub(super) fn report_channel_end(
         &mut self,
         session: SessionId,
         topic: &TopicName,

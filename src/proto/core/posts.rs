@@ -2,13 +2,10 @@
 
 use std::time::Instant;
 
+use super::{AttachmentKey, Core, Push};
 use crate::{
     id::NodeId,
-    proto::{
-        Mark, Post, PostKey, Posted, PushFacts,
-        core::{AttachmentKey, Core, Push},
-        pushing::posts::Poster,
-    },
+    proto::{Mark, Post, PostKey, Posted, PushFacts, pushing::posts::Poster},
 };
 
 impl Core {
@@ -42,13 +39,7 @@ impl Core {
     }
 
     /// Handles a post that a peer received and forwarded, because it considers this node the session's owner.
-    pub(in crate::proto::core) fn handle_post(
-        &mut self,
-        peer: NodeId,
-        number: u64,
-        post: Post,
-        now: Instant,
-    ) {
+    pub(super) fn handle_post(&mut self, peer: NodeId, number: u64, post: Post, now: Instant) {
         let owner = self.replica.owner(post.session);
         if owner == Some(self.id) {
             self.accept_post(Poster::Peer(peer, number), post, now)

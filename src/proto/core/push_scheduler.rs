@@ -61,7 +61,7 @@ impl Core {
     }
 
     /// Advances the next slice of the waits that are due.
-    pub(in crate::proto::core) fn advance_due_waits(&mut self, now: Instant) {
+    pub(super) fn advance_due_waits(&mut self, now: Instant) {
         for _ in 0..self.limits.at_once.get() {
             let Some(session) = self.waits.pop_due(now) else { return };
             self.advance_wait(session, now);
@@ -72,7 +72,7 @@ impl Core {
     /// still run. Sends the due queries to peers, and raises a new fence if a node that ran a push is lost. Wakes the
     /// connection once it may deliver messages again. Reports the unhandled pushes to the hub again once the fence is
     /// passed or the wait has ended.
-    pub(in crate::proto::core) fn advance_wait(&mut self, session: SessionId, now: Instant) {
+    pub(super) fn advance_wait(&mut self, session: SessionId, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now); // A pause must not count as a wait for an answer.
         }
@@ -99,11 +99,7 @@ impl Core {
     }
 
     /// Lets the client push again, or ends the session, if either has waited for a push to be handled.
-    pub(in crate::proto::core) fn handle_push_progress(
-        &mut self,
-        session: SessionId,
-        now: Instant,
-    ) {
+    pub(super) fn handle_push_progress(&mut self, session: SessionId, now: Instant) {
         self.pushes.wake_client_awaiting_room(session, &mut self.attachments);
         if let Some(reason) = self.pushes.close_reason(session) {
             self.close_when_idle(session, reason, now);
@@ -111,12 +107,7 @@ impl Core {
     }
 
     /// Handles a push that any node has accepted.
-    pub(in crate::proto::core) fn handle_push_accepted(
-        &mut self,
-        session: SessionId,
-        key: &PushKey,
-        now: Instant,
-    ) {
+    pub(super) fn handle_push_accepted(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         let is_foreign = |push: &OpenPush| push.id.origin != self.id;
         if self.replica.open_push(session, key).is_some_and(is_foreign)
             && self.replica.owner(session) == Some(self.id)
@@ -146,7 +137,7 @@ impl Core {
 
     /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so while this node is
     /// not [current](Freshness), until all peers have answered for that session.
-    pub(in crate::proto::core) fn is_in_doubt(&mut self, session: SessionId, now: Instant) -> bool {
+    pub(super) fn is_in_doubt(&mut self, session: SessionId, now: Instant) -> bool {
         if self.freshness(now) == Freshness::Current {
             return false;
         }
@@ -155,11 +146,7 @@ impl Core {
     }
 
     /// Raises the fence if this node is [in doubt](Self::is_in_doubt).
-    pub(in crate::proto::core) fn raise_fence_if_in_doubt(
-        &mut self,
-        session: SessionId,
-        now: Instant,
-    ) {
+    pub(super) fn raise_fence_if_in_doubt(&mut self, session: SessionId, now: Instant) {
         if !self.is_taking_over(session) && self.is_in_doubt(session, now) {
             self.raise_fence(session, now);
         }

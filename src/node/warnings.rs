@@ -27,7 +27,7 @@ const OVERLOAD: &str = "overload";
 
 /// Returns the kinds of all possible warnings.
 #[cfg(feature = "control")]
-pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
+pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
     use crate::hub::{Incident, Reachability};
     let warnings = Incident::ALL.iter().map(|incident| incident.texts().0);
     LimitKind::ALL
@@ -42,7 +42,7 @@ pub(in crate::node) fn kinds() -> impl Iterator<Item = &'static str> {
 /// Logs each active warning once a minute, and its end, until the node ends.
 ///
 /// Also logs nodes that were lost while the broker was unreachable, and evictions of history and of deduplication keys.
-pub(in crate::node) async fn watch(hub: Arc<Hub>) {
+pub(super) async fn watch(hub: Arc<Hub>) {
     let mut active = ActiveWarnings::at_most_every(WARN_EVERY);
     let mut evictions = LogThrottle::default();
     let mut key_evictions = LogThrottle::default();
@@ -72,7 +72,7 @@ pub(in crate::node) async fn watch(hub: Arc<Hub>) {
 }
 
 /// Returns the current warnings of a node. The store and the incidents log their own.
-pub(in crate::node) fn current(hub: &Hub) -> Vec<WarningReport> {
+pub(super) fn current(hub: &Hub) -> Vec<WarningReport> {
     let report = |kind: &str, message| WarningReport {
         kind: kind.to_owned(),
         node: hub.id().to_string(),
