@@ -13,10 +13,12 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{AttachmentSlot, AttachmentStep, Hub, LockedState, WantedMark};
+use super::{
+    AttachmentSlot, AttachmentStep, FanOutTarget, Hub, LockedState, WantedMark,
+    statistics::SAMPLE_EVERY,
+};
 use crate::{
     base::clock,
-    hub::{FanOutTarget, statistics::SAMPLE_EVERY},
     id::SessionId,
     proto::{AttachmentKey, Batch, Budget, Core, LiveTopic, Loan, TopicKey},
 };

@@ -7,9 +7,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 
-use super::Hub;
+use super::{Hub, traces::traced};
 use crate::{
-    hub::traces::traced,
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::{AnswerError, Message},
     proto::{Recipients, Refused, wire::MAX_MESSAGE_BYTES},

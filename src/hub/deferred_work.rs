@@ -22,11 +22,11 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use super::{
-    Hub, LockedState, PushCork, channel_news, disconnects, missed_ends::MissedEnd, questions,
+    AccessNews, Call, FanOutTarget, Hub, Load, LockedState, PushCork, channel_news, disconnects,
+    fan_out, load::PeerLag, missed_ends::MissedEnd, questions,
 };
 use crate::{
     base::clock,
-    hub::{AccessNews, Call, FanOutTarget, Load, fan_out, load::PeerLag},
     id::NodeId,
     proto::{
         Budget, CoreEvent, Detachment, Lane, LeaseState, NodeEvent, Position, Posted, Reading,

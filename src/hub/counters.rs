@@ -9,17 +9,18 @@ use std::{
 use tokio::sync::broadcast;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{Hub, LockedState};
-use crate::{
-    base::clock,
-    hub::{
-        Load,
-        statistics::{Counters, MAX_SETTLING, SAMPLE_EVERY, SETTLED_EVERY, Statistics},
-    },
-    proto::{Batch, Core, Ending, NodeEvent, Verdict, WatchKey},
+#[cfg(feature = "socketio")]
+use super::connection::Connection;
+use super::{
+    Hub, Load, LockedState,
+    statistics::{Counters, MAX_SETTLING, SAMPLE_EVERY, SETTLED_EVERY, Statistics},
 };
 #[cfg(feature = "socketio")]
-use crate::{hub::connection::Connection, proto::AttachmentKey};
+use crate::proto::AttachmentKey;
+use crate::{
+    base::clock,
+    proto::{Batch, Core, Ending, NodeEvent, Verdict, WatchKey},
+};
 
 /// Samples of how long deliveries and settling take.
 #[derive(Debug, Default)]

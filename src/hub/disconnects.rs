@@ -18,7 +18,7 @@ impl Hub {
         self.removals.of(principal)
     }
 
-    pub(in crate::hub) fn removals(&self) -> &crate::hub::gate::Removals {
+    pub(super) fn removals(&self) -> &super::gate::Removals {
         &self.removals
     }
 

@@ -2,11 +2,8 @@
 
 use std::{task::Waker, time::Instant};
 
-use super::{EXPIRED, Hub, LockedState};
-use crate::{
-    hub::Incident,
-    proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing},
-};
+use super::{EXPIRED, Hub, Incident, LockedState};
+use crate::proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing};
 
 /// How many slices of long work the sweeper does before it lets other tasks run.
 const SLICES_AT_ONCE: usize = 32;

@@ -159,7 +159,7 @@ impl Hub {
     }
 
     /// Returns the session of an attachment, also if it has ended.
-    pub(in crate::hub) fn session_of(&self, key: AttachmentKey) -> Option<SessionId> {
+    pub(super) fn session_of(&self, key: AttachmentKey) -> Option<SessionId> {
         self.locked(|state| state.slots.get(&key).map(|slot| slot.session))
     }
 

@@ -69,7 +69,8 @@ mod tests {
 
     use futures_util::FutureExt;
 
-    use super::{super::deferred_work::Lanes, *};
+    use super::*;
+    use crate::hub::deferred_work::Lanes;
     use crate::{
         base::Tasks,
         id::TopicName,

@@ -2,10 +2,12 @@
 
 use std::time::Instant;
 
-use super::{Hub, LockedState, send_push_failure};
+use super::{
+    AccessPermit, Denial, DryRun, Gate, Hub, LockedState, RefusalCause, connection::Transport,
+    send_push_failure,
+};
 use crate::{
     base::clock,
-    hub::{AccessPermit, Denial, DryRun, Gate, RefusalCause, connection::Transport},
     id::{PushKey, SessionId},
     proto::{Close, CloseReason, Core, Dismissal, Dismissed, OpenPush, Presence, Refused},
 };
