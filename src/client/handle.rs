@@ -1,9 +1,5 @@
 //! The public API of the client: [`Client`], [`ClientBuilder`] and [`Pusher`], and their errors.
 
-mod asking;
-mod connection;
-mod presence;
-
 use std::{
     fmt,
     future::poll_fn,
@@ -17,9 +13,9 @@ use std::{
 
 use futures_core::Stream;
 use tokio::{sync::oneshot, time::timeout};
+use tracing::warn;
 use uuid::Uuid;
 
-pub use self::connection::ConnectionState;
 use super::{
     connector::{Address, Connector, Dialer, Header, Value},
     errors::{ConnectError, PushError},
@@ -32,8 +28,9 @@ use super::{
 };
 use crate::{
     base::clock,
-    id::{NodeId, SessionId},
-    message::Message,
+    id::{NodeId, SessionId, TopicName},
+    message::{AnswerError, Message},
+    proto::wire::postman::Present,
 };
 
 /// A client of a cluster. It resends each push until a node has stored it, and drops messages that come twice.
@@ -207,6 +204,113 @@ impl Client {
         let _ = timeout(super::task::CLOSE_WITHIN, &mut self.ended).await;
     }
 
+    /// Pushes a message to the handler, and waits for its answer for `within`. Returns `None` if the handler has
+    /// accepted the message and answered nothing.
+    ///
+    /// The handler receives the message as with [`push`](Self::push), and the answer arrives even if the
+    /// node dies. A question can overtake pushes that are not acknowledged yet.
+    ///
+    /// The time in which a long message occupies the line does not count. For a fixed deadline, drop the future.
+    ///
+    /// # Errors
+    ///
+    /// - [`AnswerError::Refused`]: the handler refused the message, or a filter or a limit did. The reason says why.
+    /// - [`AnswerError::TimedOut`], [`AnswerError::SessionOver`]: the message may have been handled.
+    /// - [`AnswerError::NoNode`]: the client's node is of an earlier version, which answers nothing.
+    /// - [`AnswerError::TooLarge`]: nothing was pushed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the question. It may have been handled.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    ///
+    /// use exosphere::{AnswerError, client::Client};
+    ///
+    /// # async fn example(client: &Client) -> Result<(), AnswerError> {
+    /// match client.ask("hello", Duration::from_secs(10)).await {
+    ///     Ok(answer) => println!("said, and answered with {answer:?}"),
+    ///     Err(AnswerError::Refused { reason }) => println!("not said: {reason}"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "RPC", alias = "request", alias = "call")]
+    pub async fn ask(
+        &self,
+        message: impl Into<Message>,
+        within: Duration,
+    ) -> Result<Option<Message>, AnswerError> {
+        self.shared.ask_handler(message.into(), within).await
+    }
+
+    /// Connects again at once, with new values for the headers of [`header_with`](ClientBuilder::header_with).
+    /// To wait for the result, call [`connected`](Self::connected).
+    ///
+    /// Call this when the application has a new credential or new rights. The session continues, no message is lost,
+    /// and no event is emitted unless the client cannot connect. This cannot revive a client after `Event::Ended`.
+    ///
+    /// Call it also when another user has signed in, and before you push for that user. Then the event is
+    /// [`Event::UserChanged`](Event::UserChanged), and the pushes that were made before this call fail.
+    /// A push between two calls without a connection is sent only if a node accepts the headers of that time as the
+    /// current user's.
+    ///
+    /// If [`Principal::until`](crate::Principal::until) says when the credential expires, the client does this
+    /// before that time by itself.
+    pub fn renew(&self) {
+        self.shared.handle(ClientMachine::renew);
+    }
+
+    /// Drops the user's session, pushes, states and unread events, also without a connection. Then it
+    /// [renews](Self::renew), and the next session begins with `Event::UserChanged`. Call this after a sign-out.
+    pub fn forget(&self) {
+        self.shared.handle(ClientMachine::forget);
+    }
+
+    /// Waits until the client is connected. After [`renew`](Self::renew), that is with the new credential, and with the
+    /// new rights in its channels. It waits for their guards for at most 30 s, and then succeeds without them.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectError::Denied`], [`ConnectError::Refused`], [`ConnectError::Unreachable`]: each node has failed since
+    /// the last connection or renewal. The client keeps trying, unless it has ended: see [`state`](Self::state).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    #[doc(alias = "renewed")]
+    pub fn connected(&self) -> impl Future<Output = Result<(), ConnectError>> + Send + use<> {
+        let shared = self.shared.clone();
+        async move {
+            shared.until(ClientMachine::outcome).await?;
+            let is_done = |machine: &ClientMachine| {
+                !machine.is_live() || machine.channels.has_current_rights()
+            };
+            shared.wait_for_channels(is_done).await;
+            Ok(())
+        }
+    }
+
+    /// Returns the state of the connection.
+    pub fn state(&self) -> ConnectionState {
+        self.shared.read(ClientMachine::connection_state)
+    }
+
+    /// Returns the cluster's size, as the last node reported it. `None` if that node's version does not report it.
+    pub fn nodes(&self) -> Option<usize> {
+        self.shared.read(|machine| machine.nodes.size())
+    }
+
+    /// Returns a key that stands for the user and shows no name. It is empty for a guest, and `None` if no node has
+    /// named a user.
+    pub fn user(&self) -> Option<String> {
+        self.shared.read(|machine| machine.current_user.key().map(str::to_owned))
+    }
+
     /// Confirms the last event, and polls for the next one. Returns `None` once the client has ended.
     fn poll_event(&mut self, cx: &Context<'_>) -> Poll<Option<Event>> {
         self.shared.poll_news(cx, |shared| {
@@ -272,6 +376,23 @@ impl Pusher {
     /// The same as for [`Client::begin_push`].
     pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
         self.0.push(message.into()).await
+    }
+
+    /// Asks as [`Client::ask`] does.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Client::ask`].
+    ///
+    /// # Cancel safety
+    ///
+    /// The same as for [`Client::ask`].
+    pub async fn ask(
+        &self,
+        message: impl Into<Message>,
+        within: Duration,
+    ) -> Result<Option<Message>, AnswerError> {
+        self.0.ask_handler(message.into(), within).await
     }
 }
 
@@ -484,13 +605,72 @@ impl ClientBuilder {
         let client = Client { shared: Arc::clone(&shared), ended };
         let connector = Arc::new(connector);
         ClientTask { shared: Arc::clone(&shared), connector }.spawn(self.answering, task);
-        let mut outcome = shared.until(connection::first_outcome).await;
+        let mut outcome = shared.until(first_outcome).await;
         if self.retries_first_connection
             && let Err(error) = outcome
         {
-            outcome = connection::keep_trying(&shared, error).await;
+            outcome = keep_trying(&shared, error).await;
         }
         outcome.map(|()| client)
+    }
+
+    /// Answers the questions that the application asks with `Session::ask`. An error is a refusal, with the reason.
+    ///
+    /// Without this, questions are ordinary messages, and nobody answers them. `answer` runs on the client's task,
+    /// so it must not block. At most 16 answers are in progress at a time.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use exosphere::{Message, client::Client};
+    ///
+    /// async fn answer(question: Message) -> Result<Message, String> {
+    ///     match question.as_text() {
+    ///         Some("temperature") => Ok("21".into()),
+    ///         _ => Err("I do not know".to_owned()),
+    ///     }
+    /// }
+    ///
+    /// # async fn example() -> Result<(), exosphere::client::ConnectError> {
+    /// let client = Client::builder(["ws://127.0.0.1:8080/devices/7"]).on_question(answer).connect().await?;
+    /// # drop(client);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn on_question<F, Fut>(mut self, answer: F) -> Self
+    where
+        F: Fn(Message) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Message, String>> + Send + 'static,
+    {
+        self.answering = Some(AnswerCallback(Arc::new(move |message| Box::pin(answer(message)))));
+        self
+    }
+
+    /// Asks for [`Event::Presence`]: who is in the topic of the client's path, now and after each change. The
+    /// application must share this, with `Builder::share_presence`.
+    pub fn presence(self) -> Self {
+        self.add(HEADER.to_owned(), Value::Fixed("1".to_owned()))
+    }
+
+    /// Asks for the same as [`presence`](Self::presence), but only for some people, by principal: at most 100, with
+    /// 4,096 characters as JSON. So a client can follow its user's buddies in a topic of any size.
+    ///
+    /// The events list those of them who are there. A node of an earlier version lists everybody, or sends no such
+    /// event if the JSON has more than 256 characters.
+    pub fn watch<P: Into<String>>(self, people: impl IntoIterator<Item = P>) -> Self {
+        let people = people.into_iter().map(Into::into).collect();
+        self.add(HEADER.to_owned(), Value::Fixed(encode(people)))
+    }
+
+    /// Does the same as [`watch`](Self::watch), and calls `people` before each connection. After the list has
+    /// changed, call [`Client::renew`](Client::renew).
+    ///
+    /// `people` must not block.
+    pub fn watch_with<F>(self, people: F) -> Self
+    where
+        F: Fn() -> Vec<String> + Send + Sync + 'static,
+    {
+        self.add(HEADER.to_owned(), Value::Renewed(Arc::new(move || encode(people()))))
     }
 }
 
@@ -508,6 +688,70 @@ impl IntoFuture for ClientBuilder {
 fn seed() -> u64 {
     let (high, low) = Uuid::new_v4().as_u64_pair();
     high.rotate_left(32) ^ low
+}
+
+/// The state of a client's connection: see [`Client::state`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum ConnectionState {
+    /// A node has accepted the client. A renewal changes this only if it fails.
+    Connected,
+    /// The client makes another connection.
+    Reconnecting,
+    /// The client makes another connection, and a node has refused its credentials.
+    Unauthorized,
+    /// The session has ended for good.
+    Closed,
+}
+
+/// Returns `Ok` once the client has had a connection, or the error once all nodes have failed. `None` until then.
+fn first_outcome(machine: &ClientMachine) -> Option<Result<(), ConnectError>> {
+    match machine.session() {
+        Some(_) => Some(Ok(())),
+        None => machine.outcome(),
+    }
+}
+
+/// Waits for the first connection after `error`, for as long as the failures are temporary.
+async fn keep_trying(shared: &Shared, error: ConnectError) -> Result<(), ConnectError> {
+    if !error.is_temporary() {
+        return Err(error);
+    }
+    warn!(%error, "cannot connect, retrying");
+    let final_outcome = |machine: &ClientMachine| {
+        let outcome = first_outcome(machine)?;
+        let is_temporary = outcome.as_ref().is_err_and(ConnectError::is_temporary);
+        (!is_temporary || machine.is_ended()).then_some(outcome)
+    };
+    shared.until(final_outcome).await
+}
+
+const HEADER: &str = "X-Exosphere-Presence";
+
+/// Encodes the names as a JSON array for an HTTP header. Escapes each character that is not printable ASCII.
+fn encode(people: Vec<String>) -> String {
+    let json = serde_json::Value::from(people).to_string();
+    let mut ascii = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(printable @ b' '..=b'~') => ascii.push(printable.into()),
+            _ => ascii.push_str(&format!("\\u{unit:04x}")),
+        }
+    }
+    ascii
+}
+
+impl Event {
+    /// Converts a node's presence frame into an event: the people who are present, or the refusal.
+    pub(super) fn of_presence(topic: TopicName, present: Result<Present, String>) -> Self {
+        match present {
+            Ok(Present { count, people }) => {
+                let people = people.map(|people| people.into_iter().map(Into::into).collect());
+                Self::Presence { topic, count, people }
+            }
+            Err(reason) => Self::PresenceRefused { topic, reason },
+        }
+    }
 }
 
 #[cfg(test)]
@@ -581,5 +825,13 @@ mod tests {
         assert!(told("https://chat.example/chat").contains("use wss://"));
         assert!(told("http://chat.example/chat").contains("use ws://"));
         assert!(told("chat.example").contains("such as ws://127.0.0.1:8080/chat"));
+    }
+
+    #[test]
+    fn a_list_of_people_is_sent_in_ascii() {
+        let people = ["o'neil", "an\u{e4}", "\u{1f600}\u{7f}\n\""].map(str::to_owned);
+        let sent = encode(people.to_vec());
+        assert_eq!(sent, r#"["o'neil","an\u00e4","\ud83d\ude00\u007f\n\""]"#);
+        assert_eq!(serde_json::from_str::<[String; 3]>(&sent).unwrap(), people);
     }
 }

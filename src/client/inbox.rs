@@ -11,21 +11,23 @@
 //! 2. Between two messages or gaps there are at most five other events, unless listeners have taken messages from there.
 
 mod listeners;
-mod person;
 
-use std::{collections::VecDeque, mem};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+};
 
 use tokio::sync::mpsc;
 
 use self::listeners::{Arrival, Listeners};
-pub(super) use self::listeners::{EventSelector, ListenerId, Next, QueuedEvent};
-pub use self::person::Person;
 use super::duplicates::DuplicateFilter;
 use crate::{
     id::{MessageId, NodeId, SessionId, SortKey, TopicName},
     message::Message,
-    proto::wire::postman::{FromNode, NamedCause},
+    proto::wire::postman::{FromNode, NamedCause, Shown},
 };
+
+pub(super) use self::listeners::{EventSelector, ListenerId, Next, QueuedEvent};
 
 /// Identifies the connection on which a frame arrived.
 pub(super) type ConnectionNumber = u64;
@@ -593,3 +595,22 @@ pub struct Received {
 
 #[cfg(test)]
 mod tests;
+
+/// A person in a topic, as other clients see it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Person {
+    /// The principal, if the application has authenticated the person.
+    pub principal: Option<String>,
+    /// An opaque id for a person without a principal. It is stable within a session.
+    pub guest: Option<String>,
+    /// The attributes that the application shares, by name, as JSON.
+    pub attributes: BTreeMap<String, String>,
+}
+
+impl From<Shown> for Person {
+    fn from(Shown { principal, guest, attributes }: Shown) -> Self {
+        let attributes = attributes.into_iter().map(|(name, value)| (name, value.to_string()));
+        Self { principal, guest, attributes: attributes.collect() }
+    }
+}

@@ -1,25 +1,29 @@
-//! The calls with which an application subscribes to channels, and writes to them.
+//! The calls with which an application subscribes to channels, calls their handlers, and listens to their events.
 //!
 //! An *envelope* is a message wrapped with the name of its channel. The *permit* is the right to queue the next push
 //! or call, and keeps them in order.
-
-mod calling;
-mod listening;
+//!
+//! A channel's `hold` is the handle of its subscription. It says whether that is still active, or why it was refused.
 
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
-pub(super) use self::calling::ignored_answer;
-pub use self::listening::{Heard, Listener, Presence};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
 use super::{
     channels::{ENDED, Hold, Holder},
-    errors::{PushError, SubscribeError},
+    errors::{CallError, ListenError, PushError, SubscribeError},
     handle::Client,
+    inbox::{Event, EventSelector, ListenerId, Next, Person, QueuedEvent},
     outbox::Acknowledgement,
     shared::{InNewSession, Pushed, QueuePermit, Shared, check_length},
 };
 use crate::{
-    id::TopicName,
-    message::{AnswerError, Message},
+    id::{MessageId, SortKey, TopicName},
+    message::{
+        AnswerError, JsonError, Message, Refusal,
+        event::{self, Named},
+    },
     proto::wire::channels::Envelope,
 };
 
@@ -196,6 +200,143 @@ impl Channel {
         Ok((permit, envelope))
     }
 
+    /// Calls a handler of this channel, and returns its answer as an `A`. `call::<()>` ignores the answer, if any.
+    ///
+    /// While the client is offline, the call waits. Calls to one channel run in the order in which they were made.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError::Refused`] has the code of the handler or the node. [`CallError`] says which other errors leave open
+    /// whether the handler has run.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future withdraws a call that was not sent. One that was sent may still run.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use exosphere::client::{CallError, Channel};
+    ///
+    /// # async fn example(auction: Channel) -> Result<(), CallError> {
+    /// match auction.call::<u32>("bid", 20).await {
+    ///     Ok(highest) => println!("the highest bid is {highest}"),
+    ///     Err(error) if error.code() == Some("too_low") => println!("{error}"),
+    ///     Err(error) => return Err(error),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn call<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+    ) -> Result<A, CallError> {
+        let (permit, envelope) = self.begin_call(Message::json(&(name, data))?).await?;
+        let answer = self.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
+        let answer = answer.unwrap_or_else(|| Message::text("null"));
+        Ok(ignored_answer().map_or_else(|| answer.parse_json(), Ok)?)
+    }
+
+    /// Does the same as [`call`](Self::call), and gives up after `within`. The time in which a long message occupies
+    /// the line does not count.
+    ///
+    /// # Errors
+    ///
+    /// As for [`call`](Self::call). After [`CallError::TimedOut`], a call that was not sent is withdrawn.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for [`call`](Self::call).
+    pub async fn call_within<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+        within: Duration,
+    ) -> Result<A, CallError> {
+        let answer = self.shared.within(within, self.call(name, data)).await;
+        answer.unwrap_or(Err(CallError::TimedOut { within }))
+    }
+
+    /// Calls a handler without storing or repeating anything, and without an answer. This is for cursors and typing.
+    /// The call is dropped while the client is offline, and if a newer one of its name comes before it is sent.
+    ///
+    /// # Errors
+    ///
+    /// [`CallError`]: the channel has ended, or the data is too large or cannot be written. Nothing was sent.
+    pub fn call_fleeting(&self, name: &str, data: impl Serialize) -> Result<(), CallError> {
+        self.shared.command(|machine| machine.inbox.start_routing_by_event_name());
+        let envelope = self.call_envelope(Message::json(&(name, data))?)?;
+        if let Err(PushError::TooLarge { bytes, limit }) = check_length(&envelope) {
+            return Err(CallError::TooLarge { bytes, limit });
+        }
+        let kind = format!("{}\n{name}", self.name);
+        self.shared.command(|machine| machine.push_fleeting_as(kind, envelope));
+        Ok(())
+    }
+
+    /// Waits for the permit to queue a call, and returns it with the call's envelope. Fails if the channel's guard
+    /// keeps failing.
+    pub(super) async fn begin_call(
+        &self,
+        call: Message,
+    ) -> Result<(QueuePermit<'_>, Message), CallError> {
+        self.shared.command(|machine| machine.inbox.start_routing_by_event_name());
+        let permit = self.acquire_permit().await.or(Err(CallError::SessionOver))?;
+        let stall = self.shared.read(|machine| {
+            machine.channels.stall_refusal(&self.name).filter(|_| machine.is_live()).cloned()
+        });
+        let envelope = self.call_envelope(call)?;
+        stall.map_or(Ok((permit, envelope)), |refusal| Err(CallError::Refused(refusal)))
+    }
+
+    /// Returns a listener for the events of one name: the requested history, then live events, changes and ephemeral
+    /// ones.
+    ///
+    /// The first listener of a name also gets the events that have come since the subscription, unless
+    /// [`Client::next`](super::Client::next) has taken them. From then on, `next` gets no events of this name.
+    /// After a listener is dropped, the next one continues where it has stopped.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use exosphere::{client::Client, live::Event};
+    ///
+    /// const SAID: Event<String> = Event::new("said");
+    ///
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut said = client.subscribe("/chat/lobby").history(50).await?.on(SAID);
+    /// loop {
+    ///     println!("{}", said.next().await?.data);
+    /// }
+    /// # }
+    /// ```
+    pub fn on<T: DeserializeOwned>(&self, event: event::Event<T>) -> Listener<T> {
+        Listener::new(self, EventSelector::Event(event.name()), read_event)
+    }
+
+    /// Asks who is in this channel, and returns a listener for the answer and for each change. A slow listener gets
+    /// only the latest one. The channel must have `presence` on the server.
+    pub fn on_presence(&self) -> Listener<Presence> {
+        let listener = Listener::new(self, EventSelector::Presence, read_presence);
+        if self.hold.is_active() {
+            self.shared.command(|machine| machine.channels.ask_for_presence(&self.name));
+        }
+        listener
+    }
+
+    /// Wraps a call for this channel. Fails if the channel has ended or is read-only.
+    fn call_envelope(&self, call: Message) -> Result<Message, CallError> {
+        let dismissal = self.shared.read(|machine| machine.dismissal.clone());
+        if let Some(refusal) = self.hold.refusal().or(dismissal) {
+            return Err(CallError::Refused(refusal));
+        }
+        self.envelope(call).map_err(|reason| match &*reason {
+            ENDED => CallError::Ended,
+            _ => CallError::Refused(Refusal::new(reason)),
+        })
+    }
+
     /// Waits for earlier calls, and then while the node decides whether a read-only channel has become writable.
     async fn acquire_permit(&self) -> Result<QueuePermit<'_>, PushError> {
         let shared = &self.shared;
@@ -221,5 +362,123 @@ impl Channel {
 impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Channel").field(&self.name).finish()
+    }
+}
+
+/// Returns the value of an answer type that holds nothing, such as `()`. It stands for any answer, so that a handler
+/// can gain one without breaking deployed clients.
+pub(super) fn ignored_answer<A: DeserializeOwned>() -> Option<A> {
+    if size_of::<A>() == 0 { serde_json::from_value(Value::Null).ok() } else { None }
+}
+
+/// The events of one name in one channel: see [`Channel::on`].
+///
+/// Read it or drop it. While over 1,024 events or 4 MiB wait here, the client reads from its node only for an answer
+/// that it awaits. Beyond 16 times as much, the oldest events give way to a [gap](ListenError::Gap).
+#[must_use = "events come from `next`"]
+pub struct Listener<T> {
+    channel: Channel,
+    id: ListenerId,
+    read: fn(QueuedEvent) -> Result<Heard<T>, ListenError>,
+}
+
+impl<T> Listener<T> {
+    /// Registers a listener for the events of `channel` that match `selector`. `read` converts each into the listener's
+    /// type.
+    fn new(
+        channel: &Channel,
+        selector: EventSelector,
+        read: fn(QueuedEvent) -> Result<Heard<T>, ListenError>,
+    ) -> Self {
+        let Channel { shared, name, hold } = channel;
+        let id = shared.command(|machine| machine.inbox.listen(name, selector, hold));
+        Self { channel: channel.clone(), id, read }
+    }
+
+    /// Waits for the next event. Once the channel has ended, the events that have arrived still come first.
+    ///
+    /// # Errors
+    ///
+    /// - [`ListenError::Gap`], [`ListenError::Json`]: the listener continues.
+    /// - [`ListenError::Refused`], [`ListenError::Ended`]: no more events come.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready loses no event.
+    pub async fn next(&mut self) -> Result<Heard<T>, ListenError> {
+        let Channel { shared, name, hold } = &self.channel;
+        let id = self.id;
+        let next = shared.take(|machine| match machine.inbox.next_for(name, id) {
+            Some(Next::Event(queued)) => Some(Ok(queued)),
+            Some(Next::Lost) => Some(Err(ListenError::Gap)),
+            None if hold.is_active() && !machine.is_ended() => None,
+            None => {
+                let refusal = hold.refusal().or_else(|| machine.dismissal.clone());
+                Some(Err(refusal.map_or(ListenError::Ended, ListenError::Refused)))
+            }
+        });
+        (self.read)(next.await?)
+    }
+}
+
+impl<T> Drop for Listener<T> {
+    fn drop(&mut self) {
+        let Channel { shared, name, .. } = &self.channel;
+        shared.command(|machine| machine.inbox.stop_listening(name, self.id));
+    }
+}
+
+impl<T> fmt::Debug for Listener<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Listener").field(&self.channel.name).finish()
+    }
+}
+
+/// An event that a [`Listener`] has heard.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Heard<T> {
+    /// What the server has emitted.
+    pub data: T,
+    /// The id of a stored event, which is the same for every client.
+    pub id: Option<MessageId>,
+    /// The place of a stored event in the channel's history. Events from different nodes can arrive in another order.
+    pub order: Option<SortKey>,
+    /// Who has sent an ephemeral event to the others, if the channel has presence.
+    pub from: Option<Person>,
+}
+
+/// Who is in a channel: see [`Channel::on_presence`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct Presence {
+    /// How many people are there.
+    pub count: usize,
+    /// Who is there, or `None` if they are too many to be listed.
+    pub people: Option<Vec<Person>>,
+}
+
+/// Deserializes the data of a named event for its listener. Any other event is a gap.
+fn read_event<T: DeserializeOwned>(queued: QueuedEvent) -> Result<Heard<T>, ListenError> {
+    let (id, order, message) = match queued.event {
+        Event::Message(received) => (Some(received.id), received.order, received.message),
+        Event::Fleeting { message, .. } => (None, None, message),
+        _ => return Err(ListenError::Gap),
+    };
+    let Named { data, .. } =
+        Named::from_event_message(&message).expect("a listener gets only named events");
+    let data = serde_json::from_str(data.get());
+    let data = data.map_err(|error| JsonError::Read { reason: error.to_string() })?;
+    Ok(Heard { data, id, order, from: queued.sender })
+}
+
+/// Converts a presence event for its listener.
+fn read_presence(queued: QueuedEvent) -> Result<Heard<Presence>, ListenError> {
+    match queued.event {
+        Event::Presence { count, people, .. } => {
+            Ok(Heard { data: Presence { count, people }, id: None, order: None, from: None })
+        }
+        Event::PresenceRefused { reason, .. } => Err(ListenError::Refused(Refusal::new(reason))),
+        _ => Err(ListenError::Gap),
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! A peer is *linked* while this node has a connection to it. The *roster* is the member list that the rest of the node
 //! sees. A node has *departed* if it is known to be gone: it has left, has failed, or another node has its address.
-
-mod limit;
-mod roster;
+//!
+//! The *enforcer* decides which nodes have seats. This node *refuses* a peer that exceeds the limit, and is *excluded*
+//! by a peer that refuses it.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +19,7 @@ use tokio::{
     sync::{broadcast, mpsc, oneshot, watch},
     time::sleep_until,
 };
-use tracing::{Span, debug, info_span};
+use tracing::{Span, debug, info, info_span, warn};
 
 use super::{
     MAX_WAITING,
@@ -34,12 +34,13 @@ use crate::{
         DiscoveredAddress,
         endpoint::HandshakeDecision,
         gossip::Announcements,
-        lanes, link,
-        link::{GreetedConnection, LocalNode, ONE_TOO_MANY},
+        lanes,
+        license_enforcer::ClusterFacts,
+        link::{self, GreetedConnection, LocalNode, ONE_TOO_MANY},
     },
-    hub::Incident,
+    hub::{Incident, Links},
     id::NodeId,
-    proto::{Announcement, Core, Departure, MemberEvent, Roster},
+    proto::{Announcement, Core, Departure, Member, MemberEvent, Roster},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -549,6 +550,169 @@ impl MeshTask {
             connection.close(DUPLICATE.into(), b"duplicate");
         };
         self.local.tasks.spawn(Span::current(), close);
+    }
+
+    /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
+    /// has not heard of yet.
+    ///
+    /// If the list has changed, also logs and broadcasts an event for each change.
+    fn publish_roster(&mut self) {
+        let live_members = self.live_members.iter().map(|(&node, &addr)| (node, addr));
+        // A busy node's gossip may be late. As long as its link lasts, it is a member all the same.
+        let excluding_peers = self.excluding_peers();
+        let is_member = |(node, addr): &(NodeId, SocketAddr)| {
+            !self.departed_nodes.contains_key(node) && !excluding_peers.contains(addr)
+        };
+        let linked = self.peers.iter().filter(is_member);
+        let nodes: BTreeMap<_, _> = linked.chain(live_members).collect();
+        self.report_links(nodes.clone());
+        let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
+        let this = self.describe(self.local.hub.id(), self.local.addr);
+        let roster = Roster::new(this, members.collect::<Vec<_>>());
+        if *self.roster_sender.borrow() == roster {
+            return;
+        }
+        let events = MemberEvent::between(&self.roster_sender.borrow(), &roster, |member| {
+            self.departed_nodes.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
+        });
+        for event in &events {
+            self.log_event(event, roster.members().len());
+        }
+        self.roster_sender.send_replace(roster);
+        for event in events {
+            let _ = self.member_events.send(event); // There may be no receiver.
+        }
+    }
+
+    /// Passes the state of the links to the join status, which tracks whether this node has found its cluster: which
+    /// other `members` are linked, how many of those may be refused a seat, and which addresses are silent for a known
+    /// reason, such as a node that has left.
+    fn report_links(&self, mut members: BTreeMap<NodeId, SocketAddr>) {
+        members.remove(&self.local.hub.id());
+        let is_linked = |node: &NodeId| self.peers.has_accepted(*node);
+        let count = members.keys().filter(|node| is_linked(node)).count();
+        // The addresses from which the linked peers have answered.
+        let answered = self.peers.answered().filter(|(_, node)| is_linked(node)).collect();
+        let without_seat =
+            members.keys().filter(|node| is_linked(node) && self.may_be_refused(**node)).count();
+        let explained =
+            self.local.enforcer.as_ref().map(|enforcer| enforcer.lock().explained_silences());
+        let explained = explained.unwrap_or_default();
+        let left = self.departed_nodes.iter().filter(|(_, (_, how))| *how == Departure::Left);
+        let left = left.map(|(&node, _)| node).collect();
+        let vacated = self.vacated.clone(); // The addresses whose nodes have all left.
+        let links = Links { count, without_seat, members, answered, explained, left, vacated };
+        self.local.hub.join_status().handle_links(links, clock::now());
+    }
+
+    /// Logs what has happened to a peer, and how many members there are now.
+    fn log_event(&self, event: &MemberEvent, members: usize) {
+        let join_status = self.local.hub.join_status();
+        // A member that was lost with the backplane (the broker between the nodes) may return with it: no warning yet.
+        let may_return =
+            |node| join_status.reachability().awaits_after_backplane(node, clock::now());
+        match event {
+            MemberEvent::Draining(member) if member.this => {} // The drain logs that itself.
+            MemberEvent::Died(member) if may_return(member.id) => {
+                info!("Members [{members}]: {event}")
+            }
+            // A node that is replaced has died too, and was restarted before its peers noticed.
+            MemberEvent::Died(_) | MemberEvent::Replaced(_) => {
+                warn!("Members [{members}]: {event}")
+            }
+            _ => info!("Members [{members}]: {event}"),
+        }
+    }
+
+    fn describe(&self, node: NodeId, addr: SocketAddr) -> Member {
+        Member::new(node, addr, self.announcements.get(&node).cloned())
+    }
+
+    /// Enforces the licensed node limit on the current members. Must be called several times a second.
+    ///
+    /// Refuses the nodes that exceed the limit, announces this node's licence state if it has changed, and redials the
+    /// peers that have excluded this node.
+    async fn handle_licenses(&mut self) {
+        let Some(enforcer) = self.local.enforcer.clone() else { return };
+        let cluster_facts = self.cluster_facts();
+        let (refused, changed_announcement) = {
+            let mut enforcer = enforcer.lock();
+            for (node, _) in self.peers.iter() {
+                enforcer.await_node(node);
+            }
+            let has_left = |node| self.departed_nodes.contains_key(&node);
+            enforcer.stop_awaiting(|node| self.announcements.contains_key(&node) || has_left(node));
+            (enforcer.handle_members(&cluster_facts, has_left), enforcer.poll_announcement())
+        };
+        for node in refused {
+            self.refuse(node).await;
+        }
+        if let Some(license_announcement) = changed_announcement {
+            self.local.gossip.announce_licenses(&license_announcement).await;
+        }
+        enforcer.lock().publish();
+        for addr in self.excluding_peers() {
+            self.handle_discovered(DiscoveredAddress { node: None, addr, is_announced: false });
+        }
+    }
+
+    /// Returns whether this node has cut `node` off for exceeding the node limit.
+    fn refuses(&self, node: NodeId) -> bool {
+        self.local.enforcer.as_ref().is_some_and(|enforcer| enforcer.lock().refuses(node))
+    }
+
+    /// Returns whether the licensed node limit lets this node dial `addr` now. It does not if the node there is
+    /// refused, or during the pause after it has excluded this node. If dialing is allowed and `node` is known, a
+    /// starting node also begins to wait for that node's seat request.
+    fn may_dial(&self, node: Option<NodeId>, addr: SocketAddr) -> bool {
+        let Some(enforcer) = &self.local.enforcer else { return true };
+        let mut enforcer = enforcer.lock();
+        if enforcer.refuses_at(addr) || enforcer.exclusions.is_paused(addr, clock::now()) {
+            return false;
+        }
+        if let Some(node) = node {
+            enforcer.await_node(node);
+        }
+        true
+    }
+
+    /// Returns whether a peer may still leave because it gets no seat, so that it does not count for `min_nodes`.
+    fn may_be_refused(&self, peer: NodeId) -> bool {
+        let Some(enforcer) = &self.local.enforcer else { return false };
+        !self.announcements.contains_key(&peer) || enforcer.lock().may_be_refused(peer)
+    }
+
+    /// Returns the addresses of the peers that have cut this node off.
+    fn excluding_peers(&self) -> Vec<SocketAddr> {
+        let Some(enforcer) = &self.local.enforcer else { return Vec::new() };
+        enforcer.lock().exclusions.peers(clock::now()).collect()
+    }
+
+    /// Collects the members and the progress of discovery for the licence enforcer. Members are the nodes that gossip
+    /// believes to be alive, and linked peers that have not excluded this node, without those that have departed.
+    fn cluster_facts(&self) -> ClusterFacts {
+        let excluding_peers = self.excluding_peers();
+        let mut members: BTreeMap<_, _> = self.peers.iter().collect();
+        members.retain(|_, addr| !excluding_peers.contains(addr));
+        members.extend(&self.live_members);
+        members.retain(|node, _| !self.departed_nodes.contains_key(node));
+        let state = |node| self.announcements.get(&node).map(|announcement| announcement.state);
+        let join_status = self.local.hub.join_status();
+        let is_searching = join_status.is_searching(clock::now());
+        ClusterFacts {
+            members: members.into_iter().map(|(node, addr)| (node, (addr, state(node)))).collect(),
+            is_searching,
+            lacks_discovered_peer: join_status.reachability().lacks_discovered_peer(),
+        }
+    }
+
+    /// Closes the links to a node that exceeds the limit, and treats that node as dead.
+    async fn refuse(&mut self, node: NodeId) {
+        warn!(peer = %node.short(), "node limit exceeded; closed the links to the excess node");
+        for connection in self.peers.connections(node) {
+            connection.close(ONE_TOO_MANY.into(), b"one node too many");
+        }
+        self.handle_departure(node, Departure::Died).await;
     }
 }
 

@@ -3,8 +3,6 @@
 //! The *flight recorder* keeps the sessions' diagnostic history. A *watch* waits until a message is acknowledged.
 //! `Attachments::follow` starts, updates or stops a connection's reader of a topic, to match the session's membership.
 
-pub(super) mod graceful_disconnect;
-
 use std::time::{Duration, Instant};
 
 use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, SessionEvent};
@@ -395,5 +393,25 @@ impl Core {
         if !is_held && !attachment.fleeting.is_empty() {
             self.attachments.wake(key);
         }
+    }
+
+    /// Leaves it to the driver to detach a client that is asked to connect again.
+    ///
+    /// A client that reports no position would get its last messages again. So its attachment outlasts the request to
+    /// reconnect, until the driver has evidence of what has arrived. That is a pong, or the next poll. A streamed
+    /// response has none: a client whose connection was dead comes back just as soon.
+    #[cfg(feature = "node")]
+    pub(crate) fn allow_graceful_disconnect(&mut self, key: AttachmentKey) {
+        if let Some(attachment) = self.attachments.get_mut(key) {
+            attachment.disconnects_gracefully = true;
+        }
+    }
+
+    /// Returns whether an attachment's client has got a whole response, and has not come back yet.
+    #[cfg(feature = "node")]
+    pub(crate) fn awaits_next_poll(&self, key: AttachmentKey) -> bool {
+        self.attachments
+            .get(key)
+            .is_some_and(|attachment| attachment.disconnects_gracefully && attachment.away)
     }
 }

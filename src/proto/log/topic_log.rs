@@ -14,7 +14,6 @@
 //!    without it are notified of the gap.
 //! 4. Every message that was pushed is an entry, or was counted as ended once.
 
-mod ages;
 mod order;
 mod past;
 #[cfg(test)]
@@ -490,6 +489,62 @@ impl TopicLog {
     /// Returns whether there is no message.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Adds `age_of` to the age of each message that was stored at or before `until`.
+    pub(in crate::proto) fn add_ages(
+        &mut self,
+        until: Instant,
+        age_of: impl Fn(MessageId) -> Duration,
+    ) {
+        for (_, entry) in self.entries.iter_mut().filter(|(stored, _)| *stored <= until) {
+            let age = age_of(entry.id);
+            Arc::make_mut(entry).add_age(age);
+        }
+    }
+
+    /// Returns when the oldest message is too old for the history, if ever.
+    pub(in crate::proto) fn history_ends(&self) -> Option<Instant> {
+        let (stored, entry) = self.entries.front()?;
+        stored.checked_add(self.history.kept_for.saturating_sub(entry.age))
+    }
+
+    /// Returns all entries, oldest first, each with its age: the time for which other nodes had kept it, plus the time
+    /// that it has been here by `now`. With `None`, only the first part counts.
+    pub(in crate::proto) fn aged(
+        &self,
+        now: Option<Instant>,
+    ) -> impl Iterator<Item = (Duration, &Arc<Entry>)> {
+        self.entries.iter().map(move |(stored, entry)| {
+            let here = now.map_or(Duration::ZERO, |now| now.saturating_duration_since(*stored));
+            (here.saturating_add(entry.age), entry)
+        })
+    }
+
+    /// Returns the messages that are too old for the history. They may still wait for a reader.
+    pub fn expired(&self, now: Option<Instant>) -> impl Iterator<Item = MessageId> {
+        // In a sorted log, they are the first ones.
+        let candidates =
+            self.aged(now).take_while(|&(age, _)| self.is_sort_due() || self.is_too_old(age));
+        candidates.filter(|&(age, _)| self.is_too_old(age)).map(|(_, entry)| entry.id)
+    }
+
+    /// Returns whether the newest message was too old for the history when it came.
+    pub(in crate::proto) fn has_got_expired(&self) -> bool {
+        self.entries
+            .back()
+            .is_some_and(|(_, entry)| !entry.age.is_zero() && self.is_too_old(entry.age))
+    }
+
+    /// Returns how long the oldest message has waited for readers. The wait begins again on each node, unless the
+    /// message is too old for the history.
+    fn waiting_time_of_oldest(&self, now: Instant) -> Option<Duration> {
+        let (age, entry) = self.aged(Some(now)).next()?;
+        Some(if self.is_too_old(age) { age } else { age.saturating_sub(entry.age) })
+    }
+
+    fn is_too_old(&self, age: Duration) -> bool {
+        self.history.messages > 0 && age >= self.history.kept_for
     }
 
     /// Drops the oldest message, and counts it with the ending `how`, or as withdrawn if it was withdrawn from all

@@ -91,7 +91,7 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) has_shared_position: bool,
     /// True if the client polls and has no connection now. It may poll another node next.
     pub(in crate::proto) away: bool,
-    /// True if the driver [disconnects the client gracefully](crate::proto::core::reading::graceful_disconnect) itself.
+    /// True if the driver disconnects the client itself: see `Core::allow_graceful_disconnect`.
     pub(in crate::proto) disconnects_gracefully: bool,
     /// How the client left the session's previous owner, once that node has reported it.
     pub(in crate::proto) parting: Option<Parting>,

@@ -1,11 +1,10 @@
 //! Reads what a client asks for at the start of a request: its session, transport and options.
 
-mod heartbeat;
+use std::time::Duration;
 
 use http::{HeaderMap, StatusCode, Uri, header};
 use thiserror::Error;
 
-pub(crate) use self::heartbeat::AskedHeartbeat;
 use super::{
     callback::Callback, parameters::list, presence_selection::PresenceSelection,
     resume_point::ResumePoint,
@@ -404,6 +403,56 @@ impl Purpose {
 pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
     list(headers, header::CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"))
         && list(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case("websocket"))
+}
+
+/// How often a client wants a heartbeat when there is nothing else to send.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum AskedHeartbeat {
+    /// As often as the node is configured.
+    #[default]
+    Default,
+    /// No heartbeat messages. The node still sends pings.
+    Off,
+    /// At this interval.
+    Every(Duration),
+}
+
+impl AskedHeartbeat {
+    /// The longest interval that a client can get.
+    const MAX_INTERVAL: Duration = Duration::from_secs(300);
+
+    /// The shortest interval that a postman client can ask for. The script takes heartbeats that are less than 3 s
+    /// apart for the progress of an upload.
+    const MIN_INTERVAL: Duration = Duration::from_secs(5);
+
+    fn read(seconds: &str) -> Self {
+        match seconds.parse::<u32>() {
+            Ok(0) => Self::Off,
+            Ok(seconds) => Self::Every(Duration::from_secs(seconds.into())),
+            Err(_) => Self::Default,
+        }
+    }
+
+    /// Returns the client's heartbeat interval. `configured` is the node's interval, and the
+    /// minimum. A client that wants no heartbeats is still pinged, because dead connections must be
+    /// detected soon enough.
+    pub(crate) fn or(self, configured: Duration) -> Duration {
+        match self {
+            Self::Default | Self::Off => configured,
+            Self::Every(asked) => asked.clamp(configured, configured.max(Self::MAX_INTERVAL)),
+        }
+    }
+
+    /// Returns the heartbeat interval of a WebSocket or a stream. That of a postman client may be shorter than
+    /// `configured`, so that a proxy can soon tell an idle node from a frozen one.
+    pub(crate) fn interval(self, configured: Duration, is_postman: bool) -> Duration {
+        match self {
+            Self::Every(asked) if is_postman && asked < configured => {
+                asked.max(Self::MIN_INTERVAL).min(configured)
+            }
+            _ => self.or(configured),
+        }
+    }
 }
 
 #[cfg(test)]

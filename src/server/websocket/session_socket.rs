@@ -17,8 +17,6 @@
 //! asked by a frame to confirm. One mark at a time is open, and [`MarkTimer`] decides when the next one
 //! is due.
 
-mod heartbeat;
-
 use std::{
     future::pending,
     sync::Arc,
@@ -26,11 +24,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::heartbeat::Heartbeat;
 use super::{
     fleeting_window::FleetingWindow,
     frame,
-    socket_task::{SocketProtocol, SocketTask},
+    socket_task::{MAX_MISSED, SocketProtocol, SocketTask},
 };
 use crate::{
     base::{
@@ -47,6 +44,7 @@ use crate::{
         feed::BUDGET,
         http::Io,
         mark_timer::MarkTimer,
+        request::negotiation::AskedHeartbeat,
         stock::{RETURN_WITHIN, is_graceful_disconnect, is_leaving_code},
         write_queue::Backlog,
     },
@@ -574,3 +572,55 @@ impl SessionProtocol {
 
 #[cfg(test)]
 mod tests;
+
+/// The heartbeats of one connection.
+struct Heartbeat {
+    every: Duration,
+    due: Instant,
+    missed: u32,
+    /// How many may be missed. A client that gets them more often has no less time to answer.
+    max_missed: u32,
+    /// When the client last got a keepalive in place of an answer to its pings.
+    keepalive_at: Instant,
+    /// True if anything was written since the last heartbeat.
+    wrote_messages: bool,
+    /// True if the client wants no heartbeat messages.
+    is_disabled: bool,
+}
+
+impl Heartbeat {
+    /// Starts the heartbeats that a client has asked for. `configured` is the node's own interval.
+    fn new(negotiation: &Negotiation, configured: Duration, now: Instant) -> Self {
+        let every = negotiation.heartbeat.interval(configured, negotiation.postman);
+        let beats = configured.as_millis().div_ceil(every.as_millis()) as u32;
+        Self {
+            every,
+            due: now + every,
+            missed: 0,
+            max_missed: MAX_MISSED * beats,
+            keepalive_at: now,
+            wrote_messages: false,
+            is_disabled: negotiation.heartbeat == AskedHeartbeat::Off,
+        }
+    }
+
+    /// Notes a sign of life from the client.
+    fn handle_progress(&mut self) {
+        self.missed = 0;
+    }
+
+    /// Schedules the next heartbeat. This one counts as missed until the client shows progress, but only if the node
+    /// `is_reading`: otherwise it could not see a pong.
+    fn beat(&mut self, is_reading: bool, now: Instant) {
+        self.due = now + self.every;
+        self.missed += u32::from(is_reading);
+    }
+
+    fn due(&self) -> Instant {
+        self.due
+    }
+
+    fn has_missed_too_many(&self) -> bool {
+        self.missed > self.max_missed
+    }
+}
