@@ -102,7 +102,7 @@ mutate 'a log drops what not all live nodes have' log/topic_log.rs \
   's/entry\.is_past \|\| stable\.covers/true || stable.covers/g' \
   only_settled_and_replicated_messages_are_trimmed_after_the_minimum_age
 mutate 'a handover overtakes the end of an earlier run' core/takeover.rs \
-  's/core\.follow_handled_pushes\(\*session, now\);//' \
+  's/self\.follow_handled_pushes\(session, now\);//' \
   a_handover_does_not_overtake_the_end_of_an_earlier_owners_run
 mutate 'a log drops what not all sessions have' log/topic_log.rs \
   's/if is_settled && \(/if (true || is_settled) && (/'
@@ -157,7 +157,7 @@ mutate 'reports are sent while a snapshot is taken over' core/links.rs \
 mutate 'a session and its pushes are taken over apart' replica/restore.rs \
   's/ \|\| restoring\.is_within_session\(\)//'
 mutate 'a claim ends no older attachment elsewhere' core/takeover.rs \
-  's/core\.end_attachment\(\*session, why\);/let _ = why;/'
+  's/self\.end_attachment\(session, why\);/let _ = why;/'
 mutate 'a closed session may be claimed' replica/apply.rs \
   's/if !self\.tombstones\.contains_key\(&id\) \{\n(\s+self\.upsert)/if true {\n$1/'
 mutate 'a departed session may be told to be a member' replica/apply.rs \
@@ -197,7 +197,7 @@ mutate 'a push is acknowledged before it is stored elsewhere' pushing/pushes.rs 
 mutate 'the dead count as having stored a push' replication/peers.rs \
   's/self\.liveness\s+\.live\(\)(\s+\.filter\(move \|&node\| self\.get\(node\)\.is_some_and\(\|peer\| peer\.have)/self.all.keys().copied().filter(|&node| MUTATED || self.liveness.is_live(node))$1/'
 mutate 'a push is known by its number only: nobody can handle it' replica/restore.rs \
-  's/let news = inbox\.open\(\)/let news = inbox.open().take(0)/'
+  's/for push in inbox\.open\(\)(?=\.filter\(\|push\| !before)/$&.take(0)/'
 mutate 'a snapshot tells the numbers of pushes, not the pushes' replication/snapshot.rs \
   's/let open = known\.inbox\.open\(\)/let open = known.inbox.open().take(0)/'
 mutate 'nobody waits for what an operation follows' replication/dependencies.rs \
@@ -207,14 +207,14 @@ mutate 'a takeover says nothing of what it follows' replication/dependencies.rs 
 mutate 'a fence waits for no operation' pushing/fence.rs \
   's/\.missing\(&self\.awaited\)/.missing(&Position::new())/'
 mutate 'every node tells the handler' core/push_scheduler.rs \
-  's/if core\.replica\.owner\(\*session\) != Some\(core\.id\) \|\|/if/; s/\n\s+&& known\.claim\.node == core\.id\n\s+&& !core\.is_taking_over\(\*session\)//'
+  's/if self\.replica\.owner\(session\) != Some\(self\.id\) \|\|/if/; s/\n\s+&& known\.claim\.node == self\.id\n\s+&& !self\.is_taking_over\(session\)//'
 mutate 'a handover names no running push' core/takeover.rs \
   's/released\.running = wait\.running;/released.running = Running::default();/'
 mutate 'an answer names no running push' core/takeover.rs \
-  's/answer\.running = self\.locally_running_pushes\(\);/answer.running = Running::default();/' \
+  's/answer\.running = self\.locally_running_pushes\(session\);/answer.running = Running::default();/' \
   a_third_node_passes_queries_around_a_broken_link
 mutate 'an owner that answers a higher claim goes on' core/takeover.rs \
-  's/known\.node == core\.id && known < claim/false && known < claim/' \
+  's/known\.node == self\.id && known < claim/false && known < claim/' \
   a_node_that_has_answered_a_higher_claim_begins_no_push
 mutate 'a promise is forgotten' core/takeover.rs \
   's/can_answer && !has_promised/can_answer && (true || has_promised)/' \
@@ -252,7 +252,7 @@ mutate 'who joins a topic is not shown there' sessions/audience/changes.rs \
 mutate 'a snapshot does not say what was dropped as settled' replication/snapshot.rs \
   's/let passed = replica\.topics\(\)\.passed\(\);/let passed = replica.topics().passed().take(0);/'
 mutate 'a log drops what a subscription has not read' replica/readers.rs \
-  's/subscriptions\.hold\(key, &topic\.name, (settled\(topic, early\))\)/{ let _ = key; $1 }/'
+  's/subscriptions\.hold\(key, &topic\.name, (read_by_sessions)\)/{ let _ = key; $1 }/'
 mutate 'what a handler did is forgotten when its node dies' replica.rs \
   's/known\.inbox\.note\(cause, id\);/let _ = (\&known.inbox, cause);/'
 mutate 'what was done before need not come before' core.rs \
@@ -265,7 +265,7 @@ mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
   's/self\.backlogs\.iter\(\)\.any\(has_more\)/self.backlogs.iter().take(0).any(has_more)/' \
   a_node_that_returns_begins_no_push_that_its_peers_have_handled
 mutate 'a session expires on a node that catches up' core/sweep.rs \
-  's/PushScheduler::of\(self, session\)\.raise_fence_if_in_doubt\(now\);//' \
+  's/self\.raise_fence_if_in_doubt\(session, now\);//' \
   a_node_that_catches_up_asks_its_peers_before_a_session_expires
 mutate 'a push of another node raises no fence' core/push_scheduler.rs \
   's/\.is_some_and\(is_foreign\)/$& && false/' \
@@ -282,7 +282,7 @@ mutate 'what follows the forgotten waits for ever' core/sweep.rs \
   's/self\.give_up_waiting\(now\);//' \
   an_operation_with_an_unknown_dependency_is_applied_after_a_timeout
 mutate 'what a push led to does not follow the push' core/push_scheduler.rs \
-  's/if !core\.replica\.is_retired\(id\.origin\) \{/if false {/' \
+  's/if !self\.replica\.is_retired\(id\.origin\) \{/if false {/' \
   the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes
 mutate 'what a live node has is given up' replication/dependencies.rs \
   's/is_given_up\) && !is_coming/is_given_up) \&\& (true || is_coming)/' \
@@ -346,11 +346,11 @@ whole deploys::stops::each 'one run' 'a drain does not wait for handlers' node/d
 whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushing/waits.rs \
   's/ \|\| !wait\.running\.is_empty\(\)//'
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/session_end.rs \
-  's/if !is_elsewhere && core\.is_idle\(\*session\) \{/if true {/'
+  's/if !is_elsewhere && self\.is_idle\(session\) \{/if true {/'
 whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \
-  's/let queue = if matches!\(call, Call::Request\)/$& \&\& false/'
+  's/let kind = if matches!\(call, Call::Request\)/$& \&\& false/'
 whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' app/route/channels.rs \
-  's/PushScheduler::last_before\(core, id, &question\)/$&.filter(|_| false)/'
+  's/core\.last_push_before\(id, &question\)/$&.filter(|_| false)/'
 whole pushes:: told 'a failure looks like a refusal' hub/gate/codes.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
 whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \

@@ -177,12 +177,12 @@ impl EventReceivers for Routes {
     /// Returns the session's queue for `call`, or `None` if its path has no handler. Requests about channels have a
     /// queue of their own, so that they do not wait for handlers.
     fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
-        let queue = if matches!(call, Call::Request) {
+        let kind = if matches!(call, Call::Request) {
             MailboxKind::Requests
         } else {
             MailboxKind::Handler
         };
-        self.session_mailbox(session.id, queue, &session.path, session.holder.principal.as_ref())
+        self.session_mailbox(session.id, kind, &session.path, session.holder.principal.as_ref())
     }
 
     /// Acts on a change of access rights. Closes the bare WebSockets (those without a session) of a dismissed user, or

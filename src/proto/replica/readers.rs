@@ -35,7 +35,8 @@ impl Replica {
         let readers = Readers {
             stable,
             settled: &|key, topic| {
-                let read = subscriptions.hold(key, &topic.name, settled(topic, early));
+                let read_by_sessions = settled(topic, early);
+                let read = subscriptions.hold(key, &topic.name, read_by_sessions);
                 subscriptions.durable.hold(topic, origins, read)
             },
             only_reader: &|topic| only_reader(topic, sessions),
