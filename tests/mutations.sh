@@ -10,26 +10,38 @@
 #
 #   tests/mutations.sh            tries all
 #   tests/mutations.sh departed   tries those whose name matches this
+#   tests/mutations.sh --fit      builds nothing, and checks that each pattern and unit test is in the source
 #
 #   SEEDS=n             how many seeds each mutation may survive; 250 if it is not set
 #   CARGO_TARGET_DIR    where to build; the crate's own target directory if it is not set
 #
-# Prints a line for each: what was taken out, what noticed, and after how many seeds. Ends with
+# A mutation is noticed only by a seed, a schedule or a unit test that fails with it and passes without it.
+# Prints a line for each: what was taken out, and what noticed. Ends with
 # failure if one was not noticed, or no longer fits the source.
 set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
 export SEEDS=${SEEDS:-250}
+unset MUTATION SEED FIRST SCHEDULE
+is_fit_only=false
+if [[ ${1:-} == --fit ]]; then
+  is_fit_only=true
+  shift
+fi
 only=${1:-}
 copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
-git -C "$root" ls-files -z --cached --others --exclude-standard | tar -C "$root" --null -cT - | tar -C "$copy" -x --touch
-cat >>"$copy/src/lib.rs" <<'RUST'
+if $is_fit_only; then
+  cp -R "$root/src" "$copy"
+else
+  git -C "$root" ls-files -z --cached --others --exclude-standard | tar -C "$root" --null -cT - | tar -C "$copy" -x --touch
+  cat >>"$copy/src/lib.rs" <<'RUST'
 static MUTATION: std::sync::LazyLock<Option<usize>> =
     std::sync::LazyLock::new(|| std::env::var("MUTATION").ok()?.parse().ok());
 RUST
-ln -s "$root/tests/clients/node_modules" "$copy/tests/clients/"
+  ln -s "$root/tests/clients/node_modules" "$copy/tests/clients/"
+fi
 names=()
 checks=()
 missed=0
@@ -67,20 +79,31 @@ report() {
 add() {
   local name=$1 file=$2 expression=$3 number=${#names[@]}
   [[ $name =~ $only ]] || return 0
-  perl -0pe "$expression" "$root/$file" >"$copy/mutated-$number"
-  if ! cmp -s "$root/$file" "$copy/mutated-$number" &&
-    { [[ $file == *.js ]] || add_branches "$number" "$root/$file" "$copy/mutated-$number" "$copy/$file"; }; then
+  if ! fits "$number" "$file" "$expression"; then
+    report "$name" "NO LONGER FITS $file: change the pattern in tests/mutations.sh, not the code"
+    missed=$((missed + 1))
+  elif [[ $4 == unit* ]] && ! grep -rqF "fn ${4#unit }(" "$root/src/proto"; then
+    report "$name" "NO SUCH UNIT TEST: ${4#unit }: change its name in tests/mutations.sh"
+    missed=$((missed + 1))
+  else
     names+=("$name")
     checks+=("$4")
-  else
-    report "$name" 'NO LONGER FITS THE SOURCE'
-    missed=$((missed + 1))
   fi
+}
+
+# fits <number> <file> <perl expression>: mutates the copy. Fails unless each substitution of the expression applies.
+fits() {
+  local original=$root/$2 mutated=$copy/mutated-$1
+  [[ -f $original ]] &&
+    perl -0pe "${3//; s\// or exit 1; s/} or exit 1" "$original" >"$mutated" &&
+    ! cmp -s "$original" "$mutated" &&
+    { [[ $2 == *.js ]] || add_branches "$1" "$original" "$mutated" "$copy/$2"; }
 }
 
 # mutate <name> <file below src/proto> <perl expression> [unit test]
 mutate() {
-  add "$1" "src/proto/$2" "$3" "${4:+unit $4}"
+  local check=${4:+unit $4}
+  add "$1" "src/proto/$2" "$3" "${check:-simulation}"
 }
 
 # search <story> <rule> <name> <file below src/proto> <perl expression>
@@ -389,62 +412,129 @@ script written 'a push is accepted again in a later session' outbox.js \
 script written 'nobody adopts the pushes of a closed page' storage.js \
   's/taken\.length === 0 \|\|/true ||/'
 
-# first_failure <rule> <command>: runs the command for one seed after the other, until a seed breaks the rule.
-first_failure() {
+if $is_fit_only; then
+  echo "${#names[@]} mutations fit the source, and $missed do not"
+  exit "$((missed > 0))"
+fi
+
+# Each run_* function runs one kind of test, with the mutation whose number is in MUTATION, if that is set.
+
+run_unit() {
+  cargo test --quiet --target-dir "$target/mutations" --lib "$@"
+}
+
+run_simulation() {
+  cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test simulation every_promise "$@"
+}
+
+run_search() {
+  cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test search "$@"
+}
+
+run_whole() {
+  cargo test --quiet --target-dir "$target/mutations" --test whole "$@" -- --include-ignored
+}
+
+# run_script <file>
+run_script() {
+  local status=0
+  [[ -z ${MUTATION:-} ]] || cp "mutated-$MUTATION" "$1"
+  node tests/clients/seeded/run.mjs --seed "$SEED" || status=$?
+  cp "$root/$1" "$1"
+  return "$status"
+}
+
+# fails_mutated <command>: succeeds if the command fails with the mutation $number. Its output is in mutated.log.
+fails_mutated() {
+  ! MUTATION=$number "$@" >mutated.log 2>&1 && ! grep -aq '^error: could not compile' mutated.log
+}
+
+# passes_unmutated <what> <command>: succeeds if the command passes without a mutation. Its output is in unmutated.log.
+passes_unmutated() {
+  "${@:2}" >unmutated.log 2>&1 && return
+  echo "${names[number]}: $1 fails without the mutation, and does not count" >&2
+  return 1
+}
+
+# Each noticed_by_* function prints what has noticed the mutation $number, or fails if nothing has.
+
+# noticed_by_unit <test>
+noticed_by_unit() {
+  passes_unmutated "$1" run_unit "$1" &&
+    grep -aq '^test result: ok\. [1-9]' unmutated.log &&
+    fails_mutated run_unit "$1" &&
+    echo "$1"
+}
+
+noticed_by_simulation() {
+  local first=0 seed rule
+  while ((first < SEEDS)) && FIRST=$first SEEDS=$((SEEDS - first)) fails_mutated run_simulation; do
+    read -r seed rule < <(perl -ne 'print "$1 $2\n" if /seeds failed, first seed (\d+): ([^:]*):/' mutated.log)
+    if [[ -z $seed ]]; then
+      # No single seed is to blame, as when a ceiling of excuses is exceeded.
+      FIRST=$first SEEDS=$((SEEDS - first)) passes_unmutated 'the simulation' run_simulation || return 1
+      echo "seeds $first to $((SEEDS - 1)) together"
+      return
+    fi
+    if SEED=$seed passes_unmutated "seed $seed" run_simulation; then
+      echo "$rule, seed $seed"
+      return
+    fi
+    first=$((seed + 1))
+  done
+  return 1
+}
+
+# noticed_by_search <story> <rule>
+noticed_by_search() {
+  local schedule
+  STORY=$1 fails_mutated run_search || return 1
+  while read -r schedule; do
+    if STORY=$1 SCHEDULE=$schedule passes_unmutated "schedule $schedule" run_search; then
+      echo "${2//./ }, schedule $schedule"
+      return
+    fi
+  done < <(RULE=$2 perl -ne '$is_rule = /"$ENV{RULE}"/ if /break the rule/; print "$1\n" if $is_rule && /SCHEDULE=(\S*)/' mutated.log)
+  return 1
+}
+
+# noticed_by_whole <test> <rule>
+noticed_by_whole() {
+  noticed_by_seed "$2" run_whole "$1"
+}
+
+# noticed_by_script <file> <rule>
+noticed_by_script() {
+  noticed_by_seed "$2" run_script "$1"
+}
+
+# noticed_by_seed <rule> <command>: tries one seed after the other.
+noticed_by_seed() {
   local seed
   for ((seed = 0; seed < SEEDS; seed++)); do
-    if ! SEED=$seed "${@:2}" >seed.log 2>&1 && grep -aqE "^(broken|seed $seed): $1:" seed.log; then
-      echo "1 of $((seed + 1)) seeds failed, first seed $seed: ${1//./ }:"
-      return 1
+    if SEED=$seed fails_mutated "${@:2}" &&
+      grep -aqE "^(broken|seed $seed): $1:" mutated.log &&
+      SEED=$seed passes_unmutated "seed $seed" "${@:2}"; then
+      echo "${1//./ }, seed $seed"
+      return
     fi
   done
-}
-
-# run_search <story> <rule>: fails if a schedule of the story breaks the rule.
-run_search() {
-  STORY=$1 cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test search >search.log 2>&1 || true
-  ! grep -aE "break the rule \"$2\"" search.log
-}
-
-run_script() {
-  node tests/clients/seeded/run.mjs --seed "$SEED"
-}
-
-# check [unit TEST | search STORY RULE | whole TEST RULE | script FILE RULE]: fails if the check notices a fault. The default is the simulation.
-check() {
-  local status=0
-  case ${1:-} in
-  unit) cargo test --quiet --target-dir "$target/mutations" --lib "$2" ;;
-  search) run_search "$2" "$3" ;;
-  whole) first_failure "$3" cargo test --quiet --target-dir "$target/mutations" --test whole -- --include-ignored "$2" ;;
-  script)
-    cp "mutated-$MUTATION" "$2"
-    first_failure "$3" run_script || status=$?
-    cp "$root/$2" "$2"
-    return "$status"
-    ;;
-  *) cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test simulation every_promise ;;
-  esac
+  return 1
 }
 
 cd "$copy"
 sed -i '1i #![allow(warnings)]' src/lib.rs
-# Without a mutation, the copy must build and keep the rules.
-[[ ${checks[*]} != *unit* ]] || check unit proto::
-[[ ${checks[*]} != *search* ]] || cargo test --quiet --target-dir "$target/proto" --manifest-path tests/proto/Cargo.toml --test search
-[[ ${checks[*]} != *whole* ]] || SEEDS=1 cargo test --quiet --target-dir "$target/mutations" --test whole keys::
-for number in "${!names[@]}"; do
-  [[ -n ${checks[number]} ]] || { SEEDS=20 check; break; }
+# A copy that does not build ends the run here.
+for kind in unit simulation search whole; do
+  [[ " ${checks[*]} " != *" $kind "* ]] || "run_$kind" --no-run
 done
 for number in "${!names[@]}"; do
-  read -r -a how <<<"${checks[number]}"
-  [[ ${how[0]:-} == unit ]] && by=${how[1]} || by=
-  if MUTATION=$number check "${how[@]}" >log 2>&1; then
-    report "${names[number]}" "NOT NOTICED by ${by:-$SEEDS seeds}"
-    missed=$((missed + 1))
+  read -r -a check <<<"${checks[number]}"
+  if by=$("noticed_by_${check[0]}" "${check[@]:1}"); then
+    report "${names[number]}" "$by"
   else
-    report "${names[number]}" "${by:-$(perl -ne \
-      'if (/\d+ of (\d+) seeds failed, first seed \d+: ([^:]*):/) { print "$2, after $1 seeds"; exit } print $1 if /(\d+ break the rule.*):/' log)}"
+    report "${names[number]}" "NOT NOTICED by ${checks[number]}"
+    missed=$((missed + 1))
   fi
 done
 exit "$((missed > 0))"
