@@ -246,6 +246,8 @@ pub(crate) struct Announcements {
     pub(crate) left: BTreeSet<NodeId>,
     /// The addresses whose nodes have left. For some minutes, nodes that start later learn these too.
     pub(crate) vacated: BTreeMap<SocketAddr, NodeId>,
+    /// The nodes that have announced a URL, by address. For some minutes, this includes those that are gone.
+    pub(crate) with_urls: Vec<(SocketAddr, Announcement)>,
 }
 
 /// The task that publishes what chitchat believes about the members.
@@ -282,6 +284,8 @@ impl Watcher {
                 Ok(()) = live.changed() => {
                     let (alive, mut announcements) = read_live(&live.borrow_and_update());
                     announcements.vacated.clone_from(&self.announcements.borrow().vacated);
+                    announcements.with_urls =
+                        read_with_urls(self.chitchat.chitchat().lock().await.node_states());
                     roster.handle_alive(alive, announcements.left.clone(), clock::now());
                     send_if_changed(&self.announcements, &announcements);
                 }
@@ -301,8 +305,9 @@ impl Watcher {
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
                 self.known_members.lock().refresh(members);
                 let vacated = read_vacated(chitchat.node_states());
+                let with_urls = read_with_urls(chitchat.node_states());
                 let announcements =
-                    Announcements { vacated, ..self.announcements.borrow().clone() };
+                    Announcements { vacated, with_urls, ..self.announcements.borrow().clone() };
                 send_if_changed(&self.announcements, &announcements);
             }
         }
@@ -355,6 +360,14 @@ fn read_vacated(all: &BTreeMap<ChitchatId, NodeState>) -> BTreeMap<SocketAddr, N
     }
     vacated.retain(|addr, _| !others.contains(addr));
     vacated
+}
+
+/// Returns the address and the announcement of each known node that has a URL, whether or not it is alive.
+fn read_with_urls(all: &BTreeMap<ChitchatId, NodeState>) -> Vec<(SocketAddr, Announcement)> {
+    all.iter()
+        .map(|(id, entries)| (id.gossip_advertise_addr, Announcement::read(|key| entries.get(key))))
+        .filter(|(_, announced)| announced.url.is_some() || announced.local_url.is_some())
+        .collect()
 }
 
 /// Returns the latest heartbeat of each member that chitchat believes to be alive.

@@ -383,6 +383,11 @@ impl Mesh {
         self.roster.clone()
     }
 
+    /// Returns what gossip knows of the nodes' announcements, now and after each change.
+    pub(crate) fn announcements(&self) -> watch::Receiver<super::gossip::Announcements> {
+        self.local.gossip.announcements()
+    }
+
     /// Returns the events of members from now on.
     pub(crate) fn events(&self) -> broadcast::Receiver<MemberEvent> {
         self.events.resubscribe()

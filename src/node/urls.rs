@@ -16,6 +16,7 @@ impl Node {
     /// The task also announces `page_ports`: the loopback ports of all nodes that this one has known. Nodes that start
     /// later must learn them, because a page may outlive the node that served it.
     pub(super) fn spawn_url_broadcaster(&self) {
+        self.spawn_page_port_collector();
         let hub = Arc::clone(&self.inner.hub);
         let inner = Arc::downgrade(&self.inner);
         let mut rosters = self.inner.mesh.roster();
@@ -33,6 +34,28 @@ impl Node {
                     inner.server.check_cookie_hosts();
                     if inner.mesh.announcement().page_ports != ports {
                         inner.mesh.announce(|own| own.page_ports = ports).await;
+                    }
+                }
+            };
+            hub.tasks().until_cancelled(follow).await;
+        });
+    }
+
+    /// Starts the task that admits the pages of each node on this machine, once gossip has brought its URL.
+    ///
+    /// The rosters are not enough for that. A URL may arrive together with its node's goodbye, or the node may
+    /// leave while the broadcaster waits for the URL of another.
+    fn spawn_page_port_collector(&self) {
+        let hub = Arc::clone(&self.inner.hub);
+        let own_addr = self.inner.mesh.addr();
+        let mut announcements = self.inner.mesh.announcements();
+        announcements.mark_changed();
+        self.inner.hub.tasks().spawn(Span::current(), async move {
+            let follow = async {
+                while announcements.changed().await.is_ok() {
+                    let nodes = announcements.borrow_and_update().with_urls.clone();
+                    for (addr, announced) in nodes {
+                        hub.public_urls().write().handle_announcement(addr, &announced, own_addr);
                     }
                 }
             };

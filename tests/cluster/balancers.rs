@@ -4,7 +4,7 @@
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    Client, Place, Stream, TIMEOUT, get, meet, post, publish, request, serve, spawn, within,
+    Client, Place, Stream, TIMEOUT, get, meet, post, publish, request, serve, spawn, until, within,
 };
 use exosphere::{Limits, Node, Pace, TlsFiles};
 use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider, pki_types::ServerName};
@@ -213,4 +213,30 @@ async fn a_tls_connection_beyond_the_limit_gets_a_503() {
     };
     let answer = within(TIMEOUT, "an answer", exchange).await;
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("retry-after: 5"), "{answer}");
+}
+
+/// Goal: the page of a node that stops just after its start may connect to another node on this machine.
+///
+/// Method: the node listens and drains between two rounds of gossip, so its URL arrives with its goodbye.
+#[tokio::test]
+async fn a_node_admits_the_page_of_a_peer_that_stopped_just_after_its_start() {
+    let place = Place::new("brief");
+    let lasting = place.node().route("/chat", publish).start().await.unwrap();
+    let http = serve(&lasting);
+    let brief = place.node().start().await.unwrap();
+    meet([&lasting, &brief]).await;
+    let has_gossiped =
+        || brief.members().current().members().iter().all(|member| member.has_told());
+    until("gossip has begun", has_gossiped).await;
+    let page = serve(&brief);
+    get(page, "/").await;
+    brief.drain(Pace::default()).await;
+
+    let origin = format!("Origin: http://{page}");
+    within(TIMEOUT, "the other node lets the page in", async {
+        while request(http, "OPTIONS", "/chat", &[&origin], b"").await.status != 200 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
 }

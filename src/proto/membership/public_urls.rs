@@ -5,9 +5,12 @@
 //!
 //! The *roster* is the list of the members of the cluster. *Page ports* are the loopback ports whose pages may connect.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
-use crate::proto::{Member, MemberState, Roster, wire::postman::ClusterView};
+use crate::proto::{Announcement, Member, MemberState, Roster, wire::postman::ClusterView};
 
 /// The most URLs that a client learns. Each node lists those that follow it, so all are used.
 const MAX_URLS: usize = 16;
@@ -56,26 +59,37 @@ impl PublicUrls {
     pub(crate) fn handle_roster(&mut self, roster: &Roster) {
         let members = roster.members();
         let Some(own_index) = members.iter().position(|member| member.this) else { return };
+        let own_addr = members[own_index].addr;
         self.cluster_size = members.len();
         self.urls.clear();
         for member in members[own_index + 1..].iter().chain(&members[..=own_index]) {
             let announced = member.announcement();
-            let is_same_machine =
-                self.is_one_machine || share_a_machine(member, &members[own_index]);
+            let is_same_machine = self.is_one_machine || share_a_machine(member.addr, own_addr);
             let local_url = announced.local_url.as_ref().filter(|_| is_same_machine);
             if member.state() == MemberState::Active {
                 self.urls.extend(announced.url.as_ref().or(local_url).cloned());
             }
-            let ports = announced.url.iter().chain(local_url).filter_map(|url| loopback_port(url));
             if member.this {
-                self.own_ports.extend(ports.clone());
+                let urls = announced.url.iter().chain(local_url);
+                self.own_ports.extend(urls.filter_map(|url| loopback_port(url)));
             }
-            for port in
-                ports.chain(announced.page_ports.iter().copied().filter(|_| is_same_machine))
-            {
-                if self.page_ports.len() < MAX_PAGE_PORTS {
-                    self.page_ports.insert(port);
-                }
+            self.handle_announcement(member.addr, announced, own_addr);
+        }
+    }
+
+    /// Adds the page ports that the node at `addr` has announced. That node may be gone.
+    pub(crate) fn handle_announcement(
+        &mut self,
+        addr: SocketAddr,
+        announced: &Announcement,
+        own_addr: SocketAddr,
+    ) {
+        let is_same_machine = self.is_one_machine || share_a_machine(addr, own_addr);
+        let local_url = announced.local_url.as_ref().filter(|_| is_same_machine);
+        let ports = announced.url.iter().chain(local_url).filter_map(|url| loopback_port(url));
+        for port in ports.chain(announced.page_ports.iter().copied().filter(|_| is_same_machine)) {
+            if self.page_ports.len() < MAX_PAGE_PORTS {
+                self.page_ports.insert(port);
             }
         }
     }
@@ -148,8 +162,8 @@ impl PublicUrls {
     }
 }
 
-fn share_a_machine(one: &Member, other: &Member) -> bool {
-    let [one, other] = [one, other].map(|member| member.addr.ip().to_canonical());
+fn share_a_machine(one: SocketAddr, other: SocketAddr) -> bool {
+    let [one, other] = [one, other].map(|addr| addr.ip().to_canonical());
     one == other || one.is_loopback() && other.is_loopback()
 }
 
@@ -168,7 +182,7 @@ fn loopback_port(url: &str) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{id::NodeId, proto::Announcement};
+    use crate::id::NodeId;
 
     fn member(number: u8, machine: u8, change: impl FnOnce(&mut Announcement)) -> Member {
         let local_url = Some(format!("http://127.0.0.1:800{number}"));
