@@ -367,14 +367,28 @@ impl ClientTask {
     }
 
     /// Uses polls and posts until the connection is lost or given up.
+    ///
+    /// If the application has closed the client, ends the session while the last poll is still open. A node
+    /// counts an aborted poll as a lost connection.
     async fn poll(&self, endpoint: &Endpoint) -> ConnectionLoss {
+        let hellos_before = self.shared.read(|machine| machine.connection);
         let polls = Polls::new(&self.shared, endpoint);
+        let mut reading = std::pin::pin!(polls.read());
         tokio::select! {
             biased;
-            () = self.run_timers() => ConnectionLoss::GivenUp,
-            lost = polls.read() => lost,
-            lost = polls.write() => lost,
+            () = self.run_timers() => {}
+            lost = &mut reading => return lost,
+            lost = polls.write() => return lost,
         }
+        let closed = self.shared.read(|machine| {
+            let has_reached_session = machine.connection != hellos_before;
+            machine.session_to_end().filter(|_| has_reached_session && machine.is_ended())
+        });
+        let Some(session) = closed else { return ConnectionLoss::GivenUp };
+        // Boxed, so that a client reserves no memory for its last request.
+        let ending = Box::pin(self.end_session(session, endpoint));
+        let _ = timeout(CLOSE_WITHIN, ending).await; // It expires anyway.
+        ConnectionLoss::Ended
     }
 
     /// Reads, writes and handles timeouts until the connection is lost or given up.
@@ -495,7 +509,7 @@ pub(super) enum ConnectionLoss {
     /// The node ended it without a reason.
     #[error("the connection was closed")]
     Closed,
-    /// The client has sent the close frame that ends the session.
+    /// The client has sent the close frame or the request that ends the session.
     #[error("the session has ended")]
     Ended,
     #[error(transparent)]

@@ -10,10 +10,11 @@ use std::{
 };
 
 use exosphere::{
-    Access, Close, CloseCode, Handler, Message, Node, Principal, Refusal, ServeError, Session,
-    client::Client, socketio::SocketIo,
+    Access, Close, CloseCode, CloseReason, Detachment, Handler, Message, Node, Principal, Refusal,
+    ServeError, Session, client::Client, sim::Cluster, socketio::SocketIo,
 };
 use futures_util::future::join_all;
+use tokio::io::{copy_bidirectional, duplex};
 
 use crate::{
     socketio::run,
@@ -153,4 +154,51 @@ async fn a_client_that_closes_its_session_between_two_polls_does_not_count_as_lo
     support::until("the connection has ended", || ends() != (0, 0)).await;
     assert_eq!(ends(), (1, 0));
     node.shutdown().await;
+}
+
+/// Records how connections and sessions end.
+#[derive(Clone, Default)]
+struct Ends {
+    detached: Arc<Mutex<Vec<Detachment>>>,
+    closed: Arc<Mutex<Vec<CloseReason>>>,
+}
+
+impl Handler for Ends {
+    async fn message(&self, _: &Session, _: Message) -> Result<(), Close> {
+        Ok(())
+    }
+
+    async fn detached(&self, _: &Session, why: Detachment) {
+        self.detached.lock().unwrap().push(why);
+    }
+
+    async fn disconnect(&self, _: &Session, why: CloseReason) {
+        self.closed.lock().unwrap().push(why);
+    }
+}
+
+#[test]
+fn a_client_that_closes_its_session_during_a_poll_does_not_count_as_lost() {
+    let ends = Ends::default();
+    let handler = ends.clone();
+    let builder = Cluster::builder(1).nodes(1).route("/live", move || handler.clone());
+    let cluster = builder.start().unwrap();
+    let entrance = cluster.entrance();
+    let builder = Client::builder(["ws://127.0.0.1:1/live"]).dial_with(move |_| {
+        let (dialed, mut near) = duplex(64 << 10);
+        let (mut far, served) = duplex(64 << 10);
+        assert!(entrance.accept(0, served));
+        support::spawn(async move {
+            // As with TCP, a new connection takes longer than the end of an open one.
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            let _ = copy_bidirectional(&mut near, &mut far).await;
+        });
+        Ok(dialed)
+    });
+    let client = cluster.run(builder.long_polling_only()).unwrap();
+    cluster.run_for(Duration::from_secs(1));
+    cluster.run(client.close());
+    cluster.run_for(Duration::from_secs(1));
+    assert_eq!(*ends.detached.lock().unwrap(), []);
+    assert_eq!(*ends.closed.lock().unwrap(), [CloseReason::Client]);
 }
