@@ -2,9 +2,14 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{self, Answer, Client, Place, Stream, get, post, publish, request, serve};
+use crate::support::{
+    self, Answer, Client, Place, Stream, TIMEOUT, get, post, publish, request, serve, within,
+};
 use exosphere::{Close, CloseCode, Message, Node, SessionId, WebSocket};
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 use tokio_tungstenite::{
     client_async,
     tungstenite::{self, client::IntoClientRequest},
@@ -206,4 +211,20 @@ async fn the_answer_to_an_upgrade_has_the_tracking_id() {
     let (_socket, answer) = tokio_tungstenite::connect_async(url).await.unwrap();
     let id = answer.headers()["X-Atmosphere-tracking-id"].to_str().unwrap();
     assert!(node.locate(id.parse().unwrap()).is_some());
+}
+
+/// The limit only catches accidents, such as a response that is no longer compressed.
+#[tokio::test]
+async fn a_browser_downloads_less_than_150_kb_for_the_script() {
+    let place = Place::new("script-size");
+    let (_node, http) = start(&place).await;
+    let mut stream = TcpStream::connect(http).await.unwrap();
+    let headers = format!("Host: {http}\r\nAccept-Encoding: gzip\r\nConnection: close");
+    let asked = format!("GET /exosphere.js HTTP/1.1\r\n{headers}\r\n\r\n");
+    stream.write_all(asked.as_bytes()).await.unwrap();
+    let mut response = Vec::new();
+    let bytes = within(TIMEOUT, "the script", stream.read_to_end(&mut response)).await.unwrap();
+    println!("the response has {bytes} bytes");
+    assert!(response.starts_with(b"HTTP/1.1 200"));
+    assert!(bytes < 150_000);
 }

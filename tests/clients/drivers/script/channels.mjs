@@ -5,7 +5,6 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
-import { gzipSync } from "node:zlib";
 import WebSocket from "ws";
 import { run, TIMEOUT, until } from "../../support/clients.mjs";
 import { bundle, startNode } from "../../support/processes.mjs";
@@ -166,8 +165,5 @@ await run(300_000, async () => {
     assert.ok(blocks.length > 0, page);
     for (const [, code] of blocks) await bundle(code.replace("/exosphere.mjs", "exosphere"), { format: "esm", external: ["@ai-sdk/react"] });
   }
-
-  const bytes = gzipSync(await bundle('export * from "exosphere";', { minify: true, format: "esm" }), { level: 9 }).length;
-  assert.ok(bytes < 36_000, `minified and gzipped, the script has ${bytes} bytes`);
-  return { bytes };
+  return {};
 });
