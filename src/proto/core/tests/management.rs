@@ -455,3 +455,17 @@ fn the_application_joins_a_session_where_it_has_let_it_resume() {
     core.join_for_application(session(), &room, now).unwrap();
     assert_eq!(nodes.receive(1, key), 1);
 }
+
+#[test]
+fn a_duplicate_that_is_withdrawn_from_one_session_is_not_withdrawn_from_all() {
+    let (mut nodes, _) = begin();
+    let now = nodes.now;
+    let [_, second] = [1, 2].map(|id| {
+        let cause = Some(crate::id::Cause::published("order 17".parse().unwrap()));
+        let core = nodes.get(id);
+        core.publish_because(&topic(), Recipients::Everyone, "m".into(), cause, now).unwrap()
+    });
+    withdraw(&mut nodes, 2, second, Recipients::only([other()])).unwrap();
+    nodes.settle();
+    assert!(!nodes.get(1).replica().topics().by_name(&topic()).unwrap().log.is_withdrawn(second));
+}

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::{
-    id::PushKey,
-    proto::{History, HistoryReader},
+    id::{Cause, PushKey},
+    proto::{History, HistoryReader, Snapshot, log::published_keys::KEPT_FOR},
 };
 
 const DEAD_KEPT: Duration = Duration::from_secs(30);
@@ -124,4 +124,73 @@ fn a_doubt_ends_once_a_node_without_operations_is_forgotten() {
     nodes.pass(DEAD_KEPT, STEP);
     assert_eq!(nodes.get(3).doubted().count(), 0);
     assert!(nodes.get(3).peers.is_empty());
+}
+
+#[test]
+fn a_dead_node_is_retired_later_while_a_peer_lacks_its_operations() {
+    let mut nodes = cluster([1, 2, 3]);
+    let dead = NodeId::from_bits(3);
+    nodes.publish(3);
+    nodes.pass(Duration::from_secs(2), STEP);
+    nodes.cores.remove(&NodeId::from_bits(2)); // It stays linked, and gets nothing more.
+    nodes.publish(3);
+    nodes.kill(3);
+    nodes.pass(DEAD_KEPT * 3 / 2, STEP);
+    assert!(!nodes.get(1).replica().is_retired(dead));
+    nodes.pass(DEAD_KEPT, STEP);
+    assert!(nodes.get(1).replica().is_retired(dead));
+}
+
+/// Goal: a node does not wait for a gap that the client's own node will never report.
+///
+/// Method: an unread message expires on node 1 alone.
+#[test]
+fn a_dead_node_is_retired_although_the_client_of_a_peer_has_had_no_gap() {
+    let mut nodes = Nodes::new([2, 3]);
+    let log = LogLimits { unread_for: DEAD_KEPT / 2, ..LogLimits::default() };
+    let limits = CoreLimits { dead_kept: DEAD_KEPT, log, ..CoreLimits::default() };
+    nodes.add(Core::new(NodeId::from_bits(1), limits));
+    nodes.attach(2);
+    let now = nodes.now;
+    nodes.get(2).join(session(), &topic(), now).unwrap();
+    nodes.settle();
+    nodes.publish(3);
+    nodes.kill(3);
+    nodes.pass(DEAD_KEPT * 3, STEP);
+    assert!(nodes.get(1).replica().is_retired(NodeId::from_bits(3)));
+}
+
+/// Goal: a node that starts when the key of a message is just forgotten does not show its younger duplicate.
+#[test]
+fn a_duplicate_stays_hidden_when_the_key_of_its_twin_is_forgotten() {
+    const APART: Duration = Duration::from_secs(20);
+    let publish = |nodes: &mut Nodes, id| {
+        let cause = Some(Cause::published("order 17".parse().unwrap()));
+        let now = nodes.now;
+        nodes
+            .get(id)
+            .publish_because(&topic(), Recipients::Everyone, "m".into(), cause, now)
+            .unwrap();
+    };
+    let mut nodes = cluster([1, 2]);
+    let mut side = cut_off(&mut nodes, 2);
+    publish(&mut nodes, 1);
+    nodes.pass(APART, STEP);
+    side.pass(APART, STEP);
+    publish(&mut side, 2);
+    nodes.add(side.cores.pop_first().unwrap().1);
+    nodes.pass(KEPT_FOR - APART / 2, STEP);
+
+    let now = nodes.now;
+    let donor = nodes.get(1).replica();
+    let frames = Snapshot::new(donor, 1, &Position::new(), Some(now));
+    let parts = frames.map(|frame| match Frame::decode(&frame.to_bytes()).unwrap() {
+        Frame::Snapshot { part, .. } => part,
+        other => panic!("a snapshot contains {other:?}"),
+    });
+    let mut newcomer = core(3, now);
+    assert!(newcomer.replica.restore(donor.known(), parts.collect::<Vec<_>>(), now));
+    let log = &newcomer.replica().topics().by_name(&topic()).unwrap().log;
+    let shown: Vec<_> = log.iter().map(|entry| !entry.to().are_none()).collect();
+    assert_eq!(shown, [true, false]);
 }

@@ -8,7 +8,7 @@ use crate::{
 
 const KEY: PushKey = PushKey::Counted { epoch: 9, number: 1 };
 
-fn parts_of(core: &Core) -> Vec<SnapshotPart> {
+pub(super) fn parts_of(core: &Core) -> Vec<SnapshotPart> {
     let frames = Snapshot::new(core.replica(), 1, &Position::new(), None);
     let parts = frames.map(|frame| match Frame::decode(&frame.to_bytes()).unwrap() {
         Frame::Snapshot { part, .. } => part,

@@ -449,3 +449,78 @@ fn a_second_connection_of_a_session_supersedes_the_first() {
     nodes.attach(2);
     assert_eq!(nodes.endings(1), [Ended::Superseded]);
 }
+
+/// Goal: a client that returns to a lagging node keeps its connection when an older claim arrives there.
+///
+/// Method: the client visits nodes 1 and 2, and node 3 gets the second claim first. Only a query or a join shows
+/// that this claim does not succeed that of node 3.
+#[test]
+fn a_claim_that_overtakes_its_predecessor_does_not_end_a_newer_connection() {
+    for has_joined in [false, true] {
+        let mut nodes = Nodes::new([1, 2, 3]);
+        nodes.attach(3);
+        let now = nodes.now;
+        nodes.arrive(1);
+        if has_joined {
+            nodes.get(1).join(session(), &topic(), now).unwrap();
+        }
+        nodes.settle_where(|_, to, _| to != 3);
+        nodes.arrive(2);
+        if !has_joined {
+            let queries: Flows = |from, to, lane| (from, to, lane) == (2, 3, Lane::Control);
+            nodes.pass_with(Duration::from_secs(1), queries);
+        }
+        let attachment = nodes.arrive(3);
+        nodes.settle_where(|from, to, _| (from, to) == (2, 3));
+        assert_eq!(nodes.get(3).attachment_of(session()), Some(attachment), "{has_joined}");
+    }
+}
+
+/// Merges a snapshot of node `from` into the replica of node 1.
+fn restore_first_node(nodes: &mut Nodes, from: u64) {
+    let now = nodes.now;
+    let view = nodes.get(from).replica().known().clone();
+    let parts = snapshots::parts_of(nodes.get(from));
+    assert!(nodes.get(1).replica.restore(&view, parts, now));
+}
+
+/// Returns a cluster in which node 2 has closed the session, and node 1 defers that close for its push 1. Node 3 has
+/// claimed the session and accepted push 2. Node 1 has skipped both operations, by a snapshot of node 2.
+fn with_skipped_operations() -> Nodes {
+    let mut nodes = Nodes::new([1, 2, 3]);
+    let first = nodes.attach(1);
+    let now = nodes.now;
+    assert_eq!(nodes.offer(1, first, 1), Push::Accepted);
+    nodes.settle_where(|_, to, _| to == 3);
+    nodes.get(2).close(session(), CloseReason::Application, now);
+    nodes.settle_where(|from, to, _| (from, to) == (2, 1));
+    for peer in [1, 2].map(NodeId::from_bits) {
+        nodes.get(3).handle_link_down(peer);
+        nodes.get(3).handle_dead(peer, now);
+    }
+    let second = nodes.arrive(3);
+    assert_eq!(nodes.offer(3, second, 2), Push::Accepted);
+    nodes.relink(2, 3);
+    nodes.settle_where(|_, to, _| to == 2);
+    restore_first_node(&mut nodes, 2);
+    assert!(nodes.get(1).replica().open_push(session(), &key(2)).is_none());
+    nodes
+}
+
+#[test]
+fn a_push_that_was_skipped_with_a_closed_session_does_not_count_as_handled() {
+    let mut nodes = with_skipped_operations();
+    let now = nodes.now;
+    nodes.get(3).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
+    restore_first_node(&mut nodes, 3);
+    assert!(nodes.get(1).replica().open_push(session(), &key(2)).is_some());
+}
+
+#[test]
+fn a_node_that_has_answered_a_higher_claim_begins_no_push_although_it_has_skipped_that_claim() {
+    let mut nodes = with_skipped_operations();
+    nodes.relink(1, 3);
+    assert_eq!(nodes.begun(3), [], "it asks its peers first");
+    nodes.pass_with(Duration::from_secs(1), |_, _, lane| lane == Lane::Control);
+    assert_eq!(nodes.begun(1), []);
+}
