@@ -335,6 +335,16 @@ const CASES = {
     assert.deepEqual(page.attempts, ["websocket", "sse"]);
   },
 
+  async "a proxy's Retry-After for a state also holds the next connection back"({ open, clock, line }) {
+    const { client, attempts } = await open();
+    line.fault = "busy"; // The WebSocket stays open.
+    client.follow(BOARD, reduce);
+    await clock.pass(1000);
+    line.set("busy");
+    await clock.pass(15_000);
+    assert.deepEqual(attempts, ["websocket", null], "the first connection, and the load");
+  },
+
   async "WebSockets that a middlebox ends are left"(world) {
     world.line.set("short sockets");
     const page = await world.open();

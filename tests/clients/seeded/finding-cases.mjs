@@ -293,4 +293,37 @@ export const FINDING_A_NODE = {
       unload();
     }
   },
+
+  async "a short Retry-After does not lengthen the longest wait between attempts"({ open, clock, line }) {
+    line.set("starting");
+    const { attempts } = await open();
+    await clock.pass(30_000);
+    for (let round = 0; round < 20; round += 1) {
+      const [before, since] = [attempts.length, clock.now];
+      while (attempts.length === before) {
+        assert.ok(clock.now - since <= 4300, `no attempt for ${clock.now - since} ms`);
+        await clock.pass(100);
+      }
+    }
+  },
+
+  async "a page whose node is down follows another tab's sign-in at a learned node"({ open, clock, cluster, line, browser }) {
+    cluster.setNodes(urls(["site", "site:2"]));
+    const { client, users } = await open();
+    browser.cookie = "bob";
+    line.setHost("site", "down");
+    await clock.pass(10_000);
+    assert.deepEqual([client.state, users.at(-1)], ["connected", "key of bob"]);
+  },
+
+  async "a dead line is noticed within 10 s of a push that waits for its channel"({ open, clock, cluster, line, handled }) {
+    const { client } = await open();
+    cluster.guardMs = 1000;
+    const channel = client.subscribe("/project/a");
+    await clock.pass(500);
+    line.killConnections();
+    channel.push("waits");
+    await clock.pass(12_000);
+    assert.deepEqual(handled(), ["ana: waits"]);
+  },
 };

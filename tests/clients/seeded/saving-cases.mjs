@@ -289,4 +289,72 @@ export const SAVING = {
       assert.deepEqual(new Set(pages.map(({ client }) => client.state)), new Set(["connected"]));
     }
   },
+
+  async "a page that is frozen or left while its storage opens still saves its pushes"({ load, clock, line, browser }) {
+    for (const [pause, resume] of [["freeze", "thaw"], ["cache", "restore"]]) {
+      const page = load(browser.openTab(), false);
+      const errors = [];
+      const client = page.loaded.connect("/live", { ...SAVED, onError: ({ message }) => errors.push(message) });
+      page[pause]();
+      await clock.pass(20_000);
+      assert.deepEqual(page.attempts, [], "it does not connect without its storage");
+      page[resume]();
+      await clock.pass(5000);
+      assert.deepEqual([pause, client.state, errors], [pause, "connected", []]);
+      line.set("down");
+      client.push(`after ${pause}`);
+      await clock.pass(1000);
+      assert.ok(browser.storage.text.includes(`after ${pause}`), pause);
+      page.unload();
+      line.set(null);
+    }
+  },
+
+  async "no tab adopts the pushes of a page whose storage is still opening"({ open, load, clock, browser, handled }) {
+    await open(SAVED);
+    const page = load(browser.openTab(), false);
+    page.loaded.connect("/live", SAVED).push("early");
+    await clock.pass(1);
+    page.freeze();
+    await clock.pass(20_000);
+    assert.deepEqual(handled(), []);
+    page.thaw();
+    await clock.pass(5000);
+    assert.deepEqual(handled(), ["ana: early"]);
+  },
+
+  async "a push is handled once although its first adopter has sent it into a dead line"({ open, clock, line, handled }) {
+    const [writer, adopter, last] = [await open(SAVED), await open(SAVED), await open(SAVED)];
+    last.freeze();
+    line.deafen();
+    writer.client.push("once");
+    await clock.pass(100);
+    line.set("dead");
+    writer.unload();
+    await clock.pass(5000);
+    assert.equal(adopter.client.pending, 1);
+    adopter.unload();
+    line.set(null);
+    last.thaw();
+    await clock.pass(60_000);
+    assert.deepEqual([handled(), last.client.pending], [["ana: once"], 0]);
+  },
+
+  async "a channel that is left offline after a reload gives its next subscriber no gap"({ open, clock, cluster, line }) {
+    const page = await open(SAVED);
+    page.client.subscribe("/project/a", { onMessage() {} });
+    await clock.pass(1000);
+    cluster.publish("/project/a", "read");
+    await clock.pass(1000);
+    page.unload();
+    line.set("down");
+    const { client } = await open(SAVED, page.tab);
+    client.subscribe("/project/a", { onMessage() {} }).unsubscribe();
+    await clock.pass(5000);
+    const gaps = [];
+    client.subscribe("/project/a", { onMessage() {}, onGap: (gap) => void gaps.push(gap) });
+    line.set(null);
+    await clock.pass(10_000);
+    assert.deepEqual([client.state, gaps], ["connected", []]);
+  },
 };
