@@ -87,7 +87,7 @@ test_whole() {
 }
 
 build_optimized() {
-    cargo build --quiet --workspace --all-features --profile full --tests --bins --examples
+    cargo build --quiet --workspace --all-features --profile full --test '*' --bins --examples
     test_core --quiet --no-run
 }
 

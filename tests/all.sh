@@ -8,8 +8,7 @@
 #   bash tests/all.sh --install     only installs
 #   bash tests/all.sh --build       only builds the tests
 #
-# With SKIP_EVERYDAY set, it leaves out the tests that `cargo test --workspace --all-features` runs, and the further
-# seeds of their simulation.
+# With SKIP_EVERYDAY set, it leaves out the tests that `cargo test --workspace --all-features` runs, and `tests/proto`.
 #
 # The stock clients need Node and npm, the pages need Chromium and Firefox, the cases of Autobahn need Python. A test fails if
 # its software is missing. Two kinds of tests are skipped instead: see `choose_skipped`.
@@ -223,7 +222,7 @@ install() {
 
 # Builds the tests, and the programs that they start.
 build() {
-    cargo build "${everything[@]}" --profile "$profile" --tests --bins --examples
+    cargo build "${everything[@]}" --profile "$profile" "${tests[@]}" --bins --examples
     export EXAMPLES_ARE_BUILT=1
 }
 
@@ -284,6 +283,7 @@ run_everything() {
 
 everything=(--workspace --all-features)
 profile=test
+tests=(--tests)
 around=()
 ignored=all
 mkdir -p "$target/tools"
@@ -296,8 +296,9 @@ case ${1:-} in
 --long)
     install
     profile=full
+    tests=(--test '*') # No unit test is long.
     build
-    run --profile long --ignore-default-filter --filterset 'not default()' "${@:2}" || status=$?
+    run "${tests[@]}" --profile long --ignore-default-filter --filterset 'not default()' "${@:2}" || status=$?
     ;;
 --frozen)
     install
