@@ -12,7 +12,7 @@ use axum::{
 use exosphere::client::{Client, PushError};
 
 use super::socketio::run;
-use crate::support::{self, Place, TIMEOUT, publish, spawn, within};
+use crate::support::{Place, TIMEOUT, publish, spawn, within};
 
 /// Acts as a proxy without WebSockets, and with a limit of 16 kB for bodies.
 async fn proxy(request: Request, next: Next) -> Response {
