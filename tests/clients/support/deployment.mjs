@@ -221,7 +221,7 @@ export function loadPage() {
  *
  * @param {Node} node
  */
-export async function inService({ name, address, isHealthy }) {
+export async function inService({ name, upstream, isHealthy }) {
   const end = performance.now() + START_PERIOD_MS;
   while (!(await isHealthy())) {
     assert.ok(performance.now() < end, `${name} does not become healthy`);
@@ -229,7 +229,7 @@ export async function inService({ name, address, isHealthy }) {
   }
   await eventually(`the proxy finds ${name}`, async () => {
     for (const url of [`${SITE}/healthz`, `${CONTROL}/api/v1/publish`]) await (await fetch(url)).text();
-    return (usesNames() ? [8080, 7080] : [8080]).every((port) => logOf("proxy").includes(`node="${address}:${port}"`));
+    return (usesNames() ? [8080, 7080] : [8080]).every((port) => logOf("proxy").includes(`node="${upstream}:${port}"`));
   });
 }
 
