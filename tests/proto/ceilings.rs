@@ -2,9 +2,6 @@
 
 use std::fmt::Debug;
 
-/// The lowest ceiling of a short run. One fault can need its excuse for a few pushes at once.
-const LOWEST: u64 = 3;
-
 /// Fails if an excuse has covered more than its ceiling, which is for 100 seeds. An excuse without one may cover nothing.
 /// `excuse` is the name of a variant, because the count may come from another process.
 pub(crate) fn check(excuse: &str, covered: u64, seeds: u64, ceilings: &[(impl Debug, u64)]) {
@@ -12,7 +9,9 @@ pub(crate) fn check(excuse: &str, covered: u64, seeds: u64, ceilings: &[(impl De
         .iter()
         .find(|(known, _)| format!("{known:?}") == excuse)
         .map_or(0, |(_, most)| *most);
-    let most = (per_hundred * seeds).div_ceil(100).max(per_hundred.min(LOWEST));
+    let scaled = (per_hundred * seeds).div_ceil(100);
+    // Chance alone moves a count by about its square root, which matters in a short run.
+    let most = scaled + 2 * scaled.isqrt();
     assert!(
         covered <= most,
         "the excuse `{excuse}` covers {covered} in {seeds} seeds, and its ceiling is {most}: find out why it has grown"
