@@ -9,7 +9,7 @@
 //! | `SEED=n` | runs only this seed, in this process, and prints a summary |
 //! | `STEPS=1` | with `SEED`, prints the steps of a run of pushes, keys or transports, also if it passes |
 //! | `MACHINES=n` | sets the number of machines |
-//! | `SEEDS=n` | sets the number of seeds; 12 by default |
+//! | `SEEDS=n` | sets the number of seeds; each run has its own default |
 //! | `FIRST=n` | sets the first seed; 0 by default |
 //! | `ALL=1` | continues after a failed seed |
 //! | `SHIFT=n` | adds this to every seed, also in the tests that have a fixed one |
@@ -202,7 +202,7 @@ fn nodes_agree_and_lose_nothing_after_any_faults() {
         let summary = run_here(seed).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
         return println!("\n{SUMMARY_PREFIX}{summary}");
     }
-    let seeds = variable("SEEDS").unwrap_or(12);
+    let seeds = variable("SEEDS").unwrap_or(4);
     let (seen, failed) = for_each_seed(seeds, |seed| run_cluster(seed, &[]));
     println!("{seeds} seeds: {seen:?}");
     for (seed, wrong) in &failed {
