@@ -39,7 +39,7 @@ const MAX_IDENTITY_BYTES: u64 = 1024;
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
-    /// Unlocked when it is closed. The system closes it if the process is killed.
+    /// The system unlocks it if the process is killed.
     lock: File,
     /// Descriptors that are closed when another is needed and none is left.
     spare_descriptors: RefCell<Vec<File>>,
@@ -102,6 +102,13 @@ impl Directory {
         // The directory may be new, so its entry in the parent must be synced, too.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         files::sync_dir(parent.unwrap_or_else(|| Path::new(".")))
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process that is just starting has a copy of the descriptor.
+        let _ = self.lock.unlock();
     }
 }
 
@@ -249,6 +256,15 @@ mod tests {
             other => panic!("{other:?}"),
         }
         Directory::open(&path, "chat").unwrap();
+    }
+
+    #[test]
+    fn a_closed_directory_is_free_although_a_child_process_has_its_descriptors() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = Directory::open(dir.path(), "chat").unwrap();
+        let _inherited = first.lock.try_clone().unwrap();
+        drop(first);
+        Directory::open(dir.path(), "chat").unwrap();
     }
 
     #[test]
