@@ -91,7 +91,7 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
     /// Gives each [user](crate::User) an inbox of this size and age, which keeps events while the user is away. A page
     /// reads it as the history of the channel `@me`. Without it, only users with a session get their events.
     pub fn inbox(mut self, history: History) -> Self {
-        self.apps.inbox = Some(history);
+        self.apps.inbox.own = Some(history);
         self
     }
 
@@ -102,11 +102,12 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
         A: Arguments<S, Guard>,
         F: Function<A, Output = Result<Allow>, Future: Send + 'static>,
     {
-        self.apps.online = Some(Unbound::new(guard, Allow::into_allowed).bind(&self.state));
+        self.apps.online.own = Some(Unbound::new(guard, Allow::into_allowed).bind(&self.state));
         self
     }
 
-    /// Adds all of another application, whose functions keep their own state. Only one of the two may have a sign-in.
+    /// Adds all of another application, whose functions keep their own state. Only one of the two may have a sign-in,
+    /// and only one an [`online`](Self::online) guard. If both set a path or an inbox, those must be equal.
     pub fn merge<T>(mut self, other: App<T>) -> Self {
         self.apps.merge(other.apps);
         self
@@ -114,7 +115,7 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
 
     /// Sets the path at which pages connect. Defaults to `/live`.
     pub fn at(mut self, path: &str) -> Self {
-        self.apps.path = Some(path.to_owned());
+        self.apps.path.own = Some(path.to_owned());
         self
     }
 }

@@ -44,12 +44,44 @@ const MAX_LISTED: usize = 10_000;
 /// All that applications consist of, without the types of their states.
 #[derive(Clone, Default)]
 pub(crate) struct MountedApps {
-    pub(super) path: Option<String>,
+    pub(super) path: Setting<String>,
     /// More than one is a mistake.
     pub(super) sign_ins: Vec<SignIn>,
     pub(super) channels: Vec<BoundChannel>,
-    pub(super) inbox: Option<History>,
-    pub(super) online: Option<Bound<Allowed>>,
+    pub(super) inbox: Setting<History>,
+    pub(super) online: Setting<Bound<Allowed>>,
+}
+
+/// A setting of which a node can have only one value.
+#[derive(Clone)]
+pub(super) struct Setting<T> {
+    pub(super) own: Option<T>,
+    /// The values of merged applications.
+    merged: Vec<T>,
+}
+
+impl<T> Setting<T> {
+    pub(super) fn value_mut(&mut self) -> Option<&mut T> {
+        self.own.iter_mut().chain(&mut self.merged).next()
+    }
+
+    fn merge(&mut self, other: Self) {
+        self.merged.extend(other.own.into_iter().chain(other.merged));
+    }
+
+    fn value(&self) -> Option<&T> {
+        self.values().next()
+    }
+
+    fn values(&self) -> impl Iterator<Item = &T> {
+        self.own.iter().chain(&self.merged)
+    }
+}
+
+impl<T> Default for Setting<T> {
+    fn default() -> Self {
+        Self { own: None, merged: Vec::new() }
+    }
 }
 
 /// The parts of a node that is about to start. They have the program's raw routes and guards already.
@@ -62,13 +94,13 @@ pub(crate) struct Target<'a> {
 }
 
 impl MountedApps {
-    /// Adds another application. Where both have a setting, the other's counts.
+    /// Adds another application.
     pub(crate) fn merge(&mut self, other: Self) {
-        self.path = other.path.or_else(|| self.path.take());
+        self.path.merge(other.path);
         self.sign_ins.extend(other.sign_ins);
         self.channels.extend(other.channels);
-        self.inbox = other.inbox.or(self.inbox);
-        self.online = other.online.or_else(|| self.online.take());
+        self.inbox.merge(other.inbox);
+        self.online.merge(other.online);
     }
 
     /// Adds the applications to a node.
@@ -91,19 +123,34 @@ impl MountedApps {
     /// Returns the names and values of the settings that operators see.
     pub(crate) fn describe(&self) -> Vec<(&'static str, String)> {
         let mut shown = vec![("mount", format!("pages connect at {}", self.path()))];
-        shown.extend(self.inbox.map(|inbox| ("inbox", inbox.describe("@me"))));
-        shown.extend(self.online.as_ref().map(|_| ("share_presence", self.path().to_owned())));
+        shown.extend(self.inbox.value().map(|inbox| ("inbox", inbox.describe("@me"))));
+        shown.extend(self.online.value().map(|_| ("share_presence", self.path().to_owned())));
         shown.extend(self.channels.iter().flat_map(BoundChannel::describe));
         shown
     }
 
     fn path(&self) -> &str {
-        self.path.as_deref().unwrap_or(DEFAULT_PATH)
+        self.path.value().map_or(DEFAULT_PATH, String::as_str)
+    }
+
+    /// Checks that merged applications do not contradict each other.
+    fn check_settings(&self) -> Result<(), String> {
+        if let Some(other) = self.path.values().find(|path| *path != self.path()) {
+            return Err(format!("another application is at {other:?}: keep one `App::at`"));
+        }
+        if self.inbox.values().any(|inbox| Some(inbox) != self.inbox.value()) {
+            return Err("there are two different inboxes: keep one `App::inbox`".to_owned());
+        }
+        if self.online.values().count() > 1 {
+            return Err("there are two guards for who is online: keep one `App::online`".to_owned());
+        }
+        Ok(())
     }
 
     /// Sets up the path at which pages connect, such as `/live`: its route, the presence of who is online, the history
     /// of users' inboxes, and the sign-in. The error says what is invalid.
     fn install_entry(&self, target: &mut Target<'_>) -> Result<(), String> {
+        self.check_settings()?;
         let path = TopicName::parse(self.path()).map_err(|error| error.to_string())?;
         if path.contains(['{', '*']) {
             return Err("`App::at` takes a path, not a pattern".to_owned());
@@ -113,7 +160,7 @@ impl MountedApps {
             let route = Route::sessions(&path, (target.wrap)(Arc::new(refuse_outside_channels)));
             target.table.insert(&path, route).map_err(|invalid| invalid.why)?;
         }
-        if let Some(guard) = &self.online {
+        if let Some(guard) = self.online.value() {
             target
                 .table
                 .share_presence(&path, Vec::new(), LISTED)
@@ -121,7 +168,7 @@ impl MountedApps {
             let has_presence = true;
             target.gate.channels.online = Some((path, gate_guard(guard, has_presence)));
         }
-        if let Some(inbox) = self.inbox {
+        if let Some(&inbox) = self.inbox.value() {
             let added = target.retention.prefer_history(&format!("{USERS}*"), inbox);
             added.map_err(|why| format!("`App::inbox` is invalid: {why}"))?;
         }

@@ -26,7 +26,7 @@ impl MountedApps {
                 restrict(version, &is_running);
             }
         }
-        if let Some(online) = &mut apps.online {
+        if let Some(online) = apps.online.value_mut() {
             restrict(online, &is_running);
         }
         for sign_in in &mut apps.sign_ins {
