@@ -102,7 +102,7 @@ pub(crate) use self::{
         Mailbox, MailboxFull,
     },
     push_scope::{
-        AnswerSlot, PushScope, because, current_push, current_question, next_cause, set_answered,
+        AnswerSlot, CurrentCall, PushScope, current_push, current_question, set_answered,
     },
     reachability::{FailedLookup, Links, Reachability},
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},

@@ -82,6 +82,11 @@ impl Message {
         }
     }
 
+    /// Returns a hash of the content, by which this process can tell two messages apart.
+    pub(crate) fn checksum(&self) -> u64 {
+        std::hash::BuildHasher::hash_one(&rustc_hash::FxBuildHasher, self.as_bytes())
+    }
+
     /// Returns whether this is a text message.
     pub fn is_text(&self) -> bool {
         matches!(self.content, Content::Text(_))

@@ -95,6 +95,8 @@ pub use position::{InvalidToken, Position};
 pub(crate) use pushing::fence::Missing;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 pub(crate) use pushing::outcomes::PushOutcome;
+#[cfg(feature = "node")]
+pub(crate) use pushing::repeats::HandlerRun;
 pub use pushing::{
     durability::{Durability, Level, SlowConsumers, StoredPush},
     facts::PushFacts,

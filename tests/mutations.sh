@@ -277,7 +277,7 @@ mutate 'a snapshot does not say what was dropped as settled' replication/snapsho
 mutate 'a log drops what a subscription has not read' replica/readers.rs \
   's/subscriptions\.hold\(key, &topic\.name, (read_by_sessions)\)/{ let _ = key; $1 }/'
 mutate 'what a handler did is forgotten when its node dies' replica.rs \
-  's/known\.inbox\.note\(cause, id\);/let _ = (\&known.inbox, cause);/'
+  's/known\.inbox\.note_entry\(cause, entry\);/let _ = (\&known.inbox, cause);/'
 mutate 'what was done before need not come before' core.rs \
   's/self\.follow_journal\(id\.origin, id\.seq\.next\(\), now\);//' \
   the_next_operations_follow_a_message_that_is_not_published_again

@@ -1,5 +1,7 @@
 //! Taking access away. A guard's answer holds for a connection, so the application must end that connection.
 
+use std::sync::Arc;
+
 use thiserror::Error;
 
 use super::{session::ClusterHandle, topic::Topic};
@@ -70,14 +72,13 @@ impl ClusterHandle {
 
 /// Removes a user from a topic on all nodes, or without a topic ends all of the user's sessions.
 fn dismiss(
-    hub: &Hub,
+    hub: &Arc<Hub>,
     person: &Principal,
     topic: Option<TopicName>,
     close: &Close,
 ) -> Result<(), DismissError> {
     let dismissal = Dismissal::new(Dismissed::Person { principal: person.clone(), topic }, close);
-    let dismissed = hub.effect(|core, now| core.dismiss(dismissal, now));
-    dismissed.map_err(|_| DismissError::ShuttingDown)
+    hub.dismiss(dismissal).map_err(|_| DismissError::ShuttingDown)
 }
 
 /// Why a person's access was not taken away.

@@ -107,7 +107,7 @@ impl Session {
         message: Message,
     ) -> Result<Receipt, PublishError> {
         let cause = Cause::answer(self.id(), question, answer);
-        let receipt = self.send_with_cause(message, || Some(cause))?;
+        let receipt = self.send_with_cause(message, Some(cause))?;
         set_answered();
         self.hub().counters().answered();
         Ok(receipt)

@@ -19,9 +19,9 @@ use crate::{
     },
     base::logging::warn,
     hub::{
-        Allowed, DryRun, Hub, InvalidPattern, Pattern,
+        Allowed, CurrentCall, DryRun, Hub, InvalidPattern, Pattern,
         connection::{ClientRequest, Connection, Evidence, Transport},
-        current_push, next_cause,
+        current_push,
         traces::traced,
     },
     id::{Cause, InvalidTopicName, NodeId, Principal, PushKey, SessionId, TopicName},
@@ -183,24 +183,33 @@ impl Session {
     ///
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn send(&self, message: impl Into<Message>) -> Result<Receipt, PublishError> {
-        self.send_with_cause(message.into(), next_cause)
+        self.send_with_cause(message.into(), None)
     }
 
-    /// Sends a message to this client, with `cause` as its deduplication tag. Sends nothing in a dry run.
+    /// Sends a message to this client, as the answer that `cause` names, if any. Sends nothing in a dry run.
     ///
     /// A dry run is a call of `ready` or `disconnect` for a client without a session, and has no effects.
     pub(super) fn send_with_cause(
         &self,
         message: Message,
-        cause: impl FnOnce() -> Option<Cause>,
+        cause: Option<Cause>,
     ) -> Result<Receipt, PublishError> {
         let hub = self.hub();
         if DryRun::is_running() {
             return Ok(Receipt::of_dry_run(Arc::clone(hub)));
         }
         let session = self.inner.id;
-        let id = traced(&TopicName::private(session), message, |message| {
-            hub.with(|core, now| core.send(session, message, cause(), now))
+        let topic = TopicName::private(session);
+        let id = traced(&topic, message, |message| {
+            hub.with(|core, now| {
+                core.replica().session(session).ok_or(Refused::NoSession)?;
+                match cause {
+                    Some(_) => {
+                        core.publish_because(&topic, Recipients::Everyone, message, cause, now)
+                    }
+                    None => CurrentCall::publish(core, &topic, Recipients::Everyone, message, now),
+                }
+            })
         })?;
         Ok(Receipt::new(id, Arc::clone(hub)))
     }

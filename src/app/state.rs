@@ -10,15 +10,15 @@ use serde::Serialize;
 use super::{
     handler::HandlerError,
     session::Session,
-    topic::{PublishError, Receipt, Topic},
+    topic::{Identity, PublishError, Receipt, Topic},
 };
 use crate::{
     hub::{
-        Access, Rows, current_question,
+        Access, Incident, Rows, current_question,
         shared_state::{Loaded, Loader},
     },
     message::{JsonError, Message, event::Change},
-    proto::Close,
+    proto::{Close, Recipients},
 };
 
 /// The longest state, as JSON.
@@ -197,7 +197,21 @@ impl Topic {
     }
 
     pub(super) async fn publish_reset(&self, version: u64) -> Result<Receipt, PublishError> {
-        self.publish(format!(r#"{{"version":{version},"reset":true}}"#)).await
+        // A handler's second run may have written more since the first one has made the clients load.
+        let reset = format!(r#"{{"version":{version},"reset":true}}"#);
+        self.publish_as(Identity::Unique, Recipients::Everyone, reset.into())
+    }
+
+    /// Publishes a committed change, or else its version, so that clients load it. The commit stands in any case.
+    pub(crate) fn publish_committed(&self, version: u64, change: Result<Message, JsonError>) {
+        let publish = |message| self.publish_for(Recipients::Everyone, message);
+        match change.map_err(PublishError::from).and_then(publish) {
+            Ok(_) | Err(PublishError::ShuttingDown) => {}
+            Err(error) => {
+                self.hub.warnings().note(Incident::Change, self.name(), error);
+                let _ = publish(version_message(version).into()); // The check of versions remains.
+            }
+        }
     }
 }
 
@@ -210,13 +224,13 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// The change is no JSON, or was not published. Clients then get it with their next load.
+    /// The answer was not sent. A change that cannot be published is no error: clients then load the state again.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future may leave the change published, and the client without its version.
     pub async fn publish_change(&self, version: u64, change: impl Serialize) -> Result<(), Close> {
-        self.topic().publish(Message::change(version, change)?).await?;
+        self.topic().publish_committed(version, Message::change(version, change));
         if current_question(self.id()).is_some() {
             self.answer(version_message(version)).await?;
         }

@@ -11,10 +11,10 @@ use thiserror::Error;
 
 use crate::{
     app::streams::STREAMS,
-    hub::{DryRun, Hub, Incident, Pattern, Refusal, next_cause, traces::traced},
+    hub::{CurrentCall, DryRun, Hub, Incident, Pattern, Refusal, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
-    proto::{self, Accounting, Recipients, Refused, wire::channels::USERS},
+    proto::{self, Accounting, HandlerRun, Recipients, Refused, wire::channels::USERS},
 };
 
 pub use management::{ClosureError, JoinError, ResumeError, WithdrawError};
@@ -146,8 +146,7 @@ impl Topic {
         key: &str,
         message: impl Into<Message>,
     ) -> Result<Receipt, PublishError> {
-        let cause = Cause::published(key.parse()?); // The tag by which the core recognizes a duplicate.
-        self.publish_because(&[&self.name], Recipients::Everyone, message.into(), || Some(cause))
+        self.publish_as(Identity::Key(key.parse()?), Recipients::Everyone, message.into())
     }
 
     /// Returns the name of this topic.
@@ -330,7 +329,16 @@ impl Topic {
         to: Recipients,
         message: Message,
     ) -> Result<Receipt, PublishError> {
-        self.publish_because(&[&self.name], to, message, next_cause)
+        self.publish_as(Identity::PlaceInRun, to, message)
+    }
+
+    pub(crate) fn publish_as(
+        &self,
+        identity: Identity,
+        to: Recipients,
+        message: Message,
+    ) -> Result<Receipt, PublishError> {
+        self.publish_filtered(&[&self.name], identity, to, message)
     }
 
     /// Publishes a message of the library itself, which belongs in no trace of the application.
@@ -349,25 +357,38 @@ impl Topic {
         path: &TopicName,
         message: Message,
     ) -> Result<Receipt, PublishError> {
-        self.publish_because(&[path, &self.name], Recipients::Everyone, message, next_cause)
+        self.publish_filtered(
+            &[path, &self.name],
+            Identity::PlaceInRun,
+            Recipients::Everyone,
+            message,
+        )
     }
 
-    /// Runs the filters of the topics `filtered_as` on a message, and publishes it with `cause` as its deduplication
-    /// tag. Publishes nothing in a dry run (a call of `ready` or `disconnect` for a client without a session).
-    fn publish_because(
+    /// Runs the filters of the topics `filtered_as` on a message, and publishes it unless it is a repeat.
+    /// Publishes nothing in a dry run (a call of `ready` or `disconnect` for a client without a session).
+    fn publish_filtered(
         &self,
         filtered_as: &[&TopicName],
+        identity: Identity,
         to: Recipients,
         message: Message,
-        cause: impl FnOnce() -> Option<Cause>,
     ) -> Result<Receipt, PublishError> {
         if DryRun::is_running() {
             return Ok(Receipt::of_dry_run(Arc::clone(&self.hub)));
         }
         let id = traced(&self.name, self.filter_as(filtered_as, message)?, |message| {
-            let cause = cause();
             drop(message.as_bytes().clone()); // The first clone allocates, which must not happen under the lock.
-            self.hub.with(|core, now| core.publish_because(&self.name, to, message, cause, now))
+            self.hub.with(|core, now| match identity {
+                Identity::PlaceInRun => CurrentCall::publish(core, &self.name, to, message, now),
+                Identity::Key(key) => {
+                    core.publish_because(&self.name, to, message, Some(Cause::published(key)), now)
+                }
+                Identity::Unique => {
+                    CurrentCall::with_run(HandlerRun::skip);
+                    core.publish(&self.name, to, message, now)
+                }
+            })
         })?;
         Ok(Receipt::new(id, Arc::clone(&self.hub)))
     }
@@ -377,6 +398,16 @@ impl fmt::Debug for Topic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Topic").field(&self.name).finish()
     }
+}
+
+/// What makes a message the repeat of an earlier one.
+pub(crate) enum Identity {
+    /// Its kind, and its number in the run of a handler. Outside of a handler, it is no repeat.
+    PlaceInRun,
+    /// The application's key.
+    Key(PushKey),
+    /// Nothing.
+    Unique,
 }
 
 /// Why a message was not published. Nobody will receive it.

@@ -9,12 +9,18 @@
 //!
 //! The *cause* of a message is what has led to it: a push, or the key with which the application has published it.
 
-use std::{collections::BTreeSet, hash::Hash, num::NonZeroUsize};
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher, Hash},
+    num::NonZeroUsize,
+};
 
 use lru::LruCache;
+use rustc_hash::FxBuildHasher;
 
 use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SortKey, TopicName},
+    message::Message,
     proto::{TWINS_WITHIN, wire::postman::NamedCause},
 };
 
@@ -25,6 +31,8 @@ pub(super) struct DuplicateFilter {
     progress: LruCache<(TopicName, NodeId), OriginProgress>,
     /// The first message that came with each cause, and its time if the cause is a key.
     causes: LruCache<String, (MessageId, Option<u64>)>,
+    /// The checksum of the first message with each cause that is a push, by a hash of the cause.
+    checksums: LruCache<u64, u64>,
     /// The latest value of each topic that keeps its last one.
     values: LruCache<TopicName, SortKey>,
 }
@@ -43,6 +51,7 @@ impl Default for DuplicateFilter {
         Self {
             progress: lru_map(Self::ORIGINS),
             causes: lru_map(Self::CAUSES),
+            checksums: lru_map(Self::CAUSES),
             values: lru_map(Self::ORIGINS),
         }
     }
@@ -70,6 +79,13 @@ impl DuplicateFilter {
         progress.first_live_seq.get_or_insert(id.seq);
         progress.next = id.seq.next();
         cause.is_none_or(|cause| self.try_record_cause(cause, id))
+    }
+
+    /// Records the data of a message. Returns false if another run of its handler has published other data in its place.
+    pub(super) fn try_record_data(&mut self, cause: Option<&NamedCause>, data: &Message) -> bool {
+        let Some(cause) = cause.filter(|cause| cause.keyed_at.is_none()) else { return true };
+        let checksum = data.checksum();
+        *self.checksums.get_or_insert(FxBuildHasher.hash_one(&cause.name), || checksum) == checksum
     }
 
     /// Records a value of a topic that keeps its last one. Returns false if a later value has arrived before it.

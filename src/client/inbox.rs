@@ -189,11 +189,15 @@ impl ReceiveQueue {
         }
     }
 
-    /// Queues a received message, unless it is a duplicate.
+    /// Queues a received message, unless it is a duplicate. A duplicate with other data is a gap.
     pub(super) fn handle_message(&mut self, received: Received, cause: Option<NamedCause>) {
         let is_wanted = !self.is_push_only || self.listeners.routes_by_event_name;
+        let is_same = self.seen.try_record_data(cause.as_ref(), &received.message);
         if is_wanted && self.seen.record(&received.topic, received.id, cause) {
             self.queue(received, Arrival::Live);
+        } else if !is_same {
+            let topic = received.topic;
+            self.handle_event(Event::Gap { topic, from: String::new(), to: String::new() });
         }
     }
 
@@ -474,7 +478,7 @@ pub enum Event {
     },
     /// Messages of this topic that the session was to get may be gone, as when a limit was hit. The session
     /// continues after them. The missing messages lie between two positions, given as tokens. Those are empty if this
-    /// client has dropped the messages, because it had never called `next`.
+    /// client has dropped the messages: it had never called `next`, or has skipped a repeat with other data.
     Gap {
         /// The topic.
         topic: TopicName,

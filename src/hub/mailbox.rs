@@ -101,6 +101,17 @@ pub(crate) trait HandlerCall: Send + 'static {
     }
 }
 
+impl Call {
+    /// Returns whether this is an event of Socket.IO whose client waits for an acknowledgement.
+    pub(crate) fn awaits_acknowledgement(&self) -> bool {
+        match self {
+            #[cfg(feature = "socketio")]
+            Self::Event(event) => event.acknowledge.is_some(),
+            _ => false,
+        }
+    }
+}
+
 impl HandlerCall for Call {
     /// Returns the size of the client's data in this call, which counts toward the mailbox's limit.
     fn bytes(&self) -> usize {

@@ -63,6 +63,21 @@ impl MissedEnds {
 }
 
 impl Hub {
+    /// Returns the outcome of a push that was answered just before the application ended its session.
+    #[cfg(feature = "grpc")]
+    pub(crate) fn last_outcome(
+        &self,
+        session: SessionId,
+        key: &crate::id::PushKey,
+    ) -> Option<crate::proto::PushOutcome> {
+        self.locked(|state| {
+            state.missed_ends.find(session, state.now)?.news.iter().find_map(|entry| {
+                let kind = entry.cause().filter(|cause| cause.key == *key)?.as_answer()?;
+                Some(crate::proto::PushOutcome::of(kind, entry.message()))
+            })
+        })
+    }
+
     /// Returns how the application has recently ended a session, for a client that may have missed that. Returns `None`
     /// if the session is still open, its end is not recorded, or it does not belong to `holder` (the client's
     /// identity).

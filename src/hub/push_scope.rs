@@ -1,16 +1,19 @@
-//! The push that a task handles: which effects it causes, where its key is unique, and where its answer goes.
+//! The call that a task handles: what it has published, where its key is unique, and where its answer goes.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, AtomicU32, Ordering},
+use std::{
+    cell::{Cell, RefCell},
+    sync::{Arc, OnceLock},
+    time::Instant,
 };
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 
+use super::{Hub, Incident};
 use crate::{
-    id::{Cause, Principal, PushKey, SessionId, TopicName},
+    id::{MessageId, Principal, PushKey, SessionId, TopicName},
     message::Message,
+    proto::{Core, Dismissal, HandlerRun, PushFacts, Recipients, Refused},
 };
 
 /// The length of a push id, in digest bytes. It is long enough to rule out collisions.
@@ -43,61 +46,129 @@ impl PushScope {
 }
 
 tokio::task_local! {
-    /// The push that this task handles.
-    static PUSH: Push;
+    /// The call that this task handles. The tasks that a handler spawns have none.
+    static CALL: CurrentCall;
 }
 
-struct Push {
+/// A client's message, while its handler runs.
+pub(crate) struct CurrentCall {
     session: SessionId,
-    key: PushKey,
-    scope: PushScope,
-    /// How many effects, such as published messages, the push's handler has caused so far.
-    effects: AtomicU32,
-    /// True if the client does not wait for an answer, or has got it.
-    is_answered: AtomicBool,
+    /// `None` if the call is not stored.
+    push: Option<(PushKey, PushScope)>,
+    run: RefCell<HandlerRun>,
+    /// True while the client waits for an answer that only its session can carry.
+    awaits_answer: Cell<bool>,
+    /// The dismissals that would have ended that session. They are carried out when this is dropped.
+    dismissals: RefCell<Vec<(Arc<Hub>, Dismissal)>>,
 }
 
-/// Runs `handler` for a push. What the handler publishes is tagged with that push, so that it is deduplicated
-/// if the push is handled again.
-///
-/// `effects` counts what the handler causes. Only a question, a push whose client waits for an answer, begins as
-/// unanswered.
-pub(crate) fn because<F: Future>(
-    session: SessionId,
-    key: PushKey,
-    scope: PushScope,
-    handler: F,
-) -> impl Future<Output = F::Output> {
-    let is_answered = AtomicBool::new(!key.is_question());
-    let push = Push { session, key, scope, effects: AtomicU32::new(0), is_answered };
-    PUSH.scope(push, handler)
+impl CurrentCall {
+    /// Describes one run of a push.
+    pub(crate) fn of_push(
+        session: SessionId,
+        key: &PushKey,
+        facts: PushFacts,
+        scope: PushScope,
+    ) -> Self {
+        Self {
+            session,
+            push: Some((key.clone(), scope)),
+            run: HandlerRun::of_push(session, key.clone(), facts).into(),
+            awaits_answer: key.is_question().into(),
+            dismissals: RefCell::default(),
+        }
+    }
+
+    /// Describes all runs of a call that is not stored.
+    pub(crate) fn unstored(session: SessionId, awaits_answer: bool) -> Self {
+        Self {
+            session,
+            push: None,
+            run: HandlerRun::unstored().into(),
+            awaits_answer: awaits_answer.into(),
+            dismissals: RefCell::default(),
+        }
+    }
+
+    /// Makes this the current call of `handler`, which must also send the answer.
+    pub(crate) fn during<F: Future>(self, handler: F) -> impl Future<Output = F::Output> {
+        CALL.scope(self, handler)
+    }
+
+    /// Changes the run of the current call, if there is one.
+    pub(crate) fn with_run<T>(change: impl FnOnce(&mut HandlerRun) -> T) -> Option<T> {
+        CALL.try_with(|call| change(&mut call.run.borrow_mut())).ok()
+    }
+
+    /// Publishes a message, unless it repeats one that an earlier run of the current call has published.
+    pub(crate) fn publish(
+        core: &mut Core,
+        topic: &TopicName,
+        to: Recipients,
+        message: Message,
+        now: Instant,
+    ) -> Result<MessageId, Refused> {
+        if CALL.try_with(|_| ()).is_err() {
+            return core.publish(topic, to, message, now);
+        }
+        CALL.with(|call| core.publish_in_run(&mut call.run.borrow_mut(), topic, to, message, now))
+    }
 }
 
-/// Returns the deduplication tag (`Cause`) for the handler's next effect, such as a publish. `None` if this
-/// task handles no push, which includes tasks that the handler spawns.
-pub(crate) fn next_cause() -> Option<Cause> {
-    let count = |push: &Push| {
-        let index = push.effects.fetch_add(1, Ordering::Relaxed);
-        Cause::new(push.session, push.key.clone(), index)
-    };
-    PUSH.try_with(count).ok()
+impl Drop for CurrentCall {
+    fn drop(&mut self) {
+        for (hub, dismissal) in self.dismissals.take() {
+            // This fails only if the node is stopping. The caller then meets the guards of its next node.
+            let _ = hub.try_change(|state, now| state.core.dismiss(dismissal, now));
+        }
+    }
+}
+
+impl Hub {
+    /// Takes access away. If that ends the session of the current call, the session first carries the answer.
+    pub(crate) fn dismiss(self: &Arc<Self>, dismissal: Dismissal) -> Result<(), Refused> {
+        let caller = CALL.try_with(|call| call.awaits_answer.get().then_some(call.session));
+        self.effect(|core, now| match caller {
+            Ok(Some(caller)) if dismissal.ends(caller, core.replica()) => {
+                core.dismiss_all_but(caller, &dismissal, now)?;
+                CALL.with(|call| call.dismissals.borrow_mut().push((Arc::clone(self), dismissal)));
+                Ok(())
+            }
+            _ => core.dismiss(dismissal, now),
+        })
+    }
+
+    /// Warns if the current run of `handler` has caused a gap, by repeating an event with other data.
+    pub(crate) fn warn_of_other_data(&self, handler: impl std::fmt::Display) {
+        if let Some(topic) = CurrentCall::with_run(|run| run.gap_in.take()).flatten() {
+            // The name of a private topic has the session's secret id.
+            let topic = topic.private_session().map_or(topic.as_str(), |_| "that of a session");
+            self.warnings().note(
+                Incident::SecondRun,
+                handler,
+                format_args!("the topic is {topic}"),
+            );
+        }
+    }
 }
 
 /// Returns the key of the push that this task handles, if `session` has sent it and waits for an answer.
 pub(crate) fn current_question(session: SessionId) -> Option<PushKey> {
-    let is_open =
-        |push: &Push| push.session == session && !push.is_answered.load(Ordering::Relaxed);
-    PUSH.try_with(|push| is_open(push).then(|| push.key.clone())).ok()?
+    let question = |call: &CurrentCall| {
+        let (key, _) = call.push.as_ref()?;
+        (call.session == session && call.awaits_answer.get()).then(|| key.clone())
+    };
+    CALL.try_with(question).ok()?
 }
 
 /// Records that the push which this task handles is answered.
 pub(crate) fn set_answered() {
-    let _ = PUSH.try_with(|push| push.is_answered.store(true, Ordering::Relaxed));
+    let _ = CALL.try_with(|call| call.awaits_answer.set(false));
 }
 
 /// Returns the key of the push that this task handles, and where that key is unique.
 pub(crate) fn current_push() -> Option<(PushKey, PushScope)> {
-    PUSH.try_with(|push| (push.key.clone(), push.scope.clone())).ok()
+    CALL.try_with(|call| call.push.clone()).ok()?
 }
 
 /// Holds the answer to a call that is not a push, and so has no key by which an answer could find its client.
@@ -121,19 +192,6 @@ impl AnswerSlot {
 mod tests {
     use super::*;
     use crate::proto::derived;
-
-    #[tokio::test]
-    async fn each_effect_of_a_push_handler_gets_the_next_index() {
-        assert_eq!(next_cause(), None);
-        let (session, key) = (SessionId::from_bits(1), PushKey::Named("a".into()));
-        let indices = because(session, key, PushScope::Session(session), async {
-            let first = next_cause().unwrap().index;
-            tokio::task::yield_now().await;
-            (first, next_cause().unwrap().index)
-        });
-        assert_eq!(indices.await, (0, 1));
-        assert_eq!(next_cause(), None);
-    }
 
     #[test]
     fn a_push_has_the_released_id() {

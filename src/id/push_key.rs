@@ -157,8 +157,7 @@ impl AsRef<[u8]> for KeyText<'_> {
     }
 }
 
-/// The cause of an operation: the push that a handler received, and how many operations the push had led to
-/// before.
+/// The cause of an operation: the push that a handler received, and which of the handler's operations it is.
 ///
 /// If a node dies before its handler returns, another node's handler receives the push again. The operations
 /// of that handler have the same causes as those of the first one.
@@ -171,7 +170,7 @@ pub struct Cause {
     pub session: SessionId,
     /// The client's key for the push.
     pub key: PushKey,
-    /// 0 for the first operation that the push led to.
+    /// Tells the operations of one push apart.
     pub index: u32,
 }
 

@@ -7,10 +7,12 @@ use serde::Serialize;
 use crate::{
     app::{
         handler::{ErrorOrigin, HandlerError, NOT_HANDLED},
+        session::Session,
         state::checked_version,
     },
+    hub::Incident,
     message::{JsonError, Message, Refusal, event::Event, refusal::code},
-    proto::{Close, CloseCode},
+    proto::{Close, CloseCode, wire::MAX_MESSAGE_BYTES},
 };
 
 /// What sign-ins, guards, loads and handlers return. `?` takes any error: the log shows it, and the client does not see
@@ -104,9 +106,32 @@ pub trait Answer: 'static {
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Outcome {
-    pub(super) change: Option<Message>,
-    /// JSON, or `None` for `()`.
-    pub(super) answer: Option<Message>,
+    change: Option<Changed>,
+    /// JSON, or `None` for `()` and for a change.
+    answer: Option<Message>,
+}
+
+impl Outcome {
+    /// Publishes the change, if there is one, and returns the answer. Nothing fails a committed change: its caller would
+    /// make it again.
+    pub(super) fn publish(self, session: &Session) -> Result<Option<Message>> {
+        let Some(Changed { version, change, answer }) = self.change else {
+            return self.answer.map(checked_size).transpose();
+        };
+        session.topic().publish_committed(version, change);
+        let answer = answer.map_err(HandlerError::from).and_then(checked_size).or_else(|error| {
+            session.hub().warnings().note(Incident::Change, session.path(), error);
+            answer_with(version, ())
+        });
+        Ok(Some(answer?))
+    }
+}
+
+fn checked_size(answer: Message) -> Result<Message> {
+    if answer.len() > MAX_MESSAGE_BYTES {
+        return Err(format!("its answer has more than {MAX_MESSAGE_BYTES} bytes").into());
+    }
+    Ok(answer)
 }
 
 #[diagnostic::do_not_recommend]
@@ -121,7 +146,7 @@ impl<T: Serialize + 'static> Answer for T {
 impl Answer for Changed {
     fn into_outcome(self) -> Result<Outcome> {
         checked_version(self.version)?;
-        Ok(Outcome { change: Some(self.change?), answer: Some(self.answer?) })
+        Ok(Outcome { change: Some(self), answer: None })
     }
 }
 

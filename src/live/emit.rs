@@ -2,17 +2,19 @@
 
 use std::{fmt, time::Instant};
 
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use ring::digest::{SHA256, digest};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::{
     app::{
         session::{AttributeError, ClusterHandle, Session},
-        topic::{PublishError, Topic},
+        topic::{Identity, PublishError, Topic},
         users::User,
     },
     hub::{ShowError, show},
-    id::SessionId,
+    id::{InvalidPushKey, PushKey, SessionId},
     message::{JsonError, event::Event},
     proto::{Core, Recipients, ShownBy},
 };
@@ -31,6 +33,28 @@ impl Topic {
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
         self.emit_to(Recipients::Everyone, event, data)
+    }
+
+    /// Sends an event, unless this topic has had one with the same name and key. The key says which event it is, as the
+    /// id of a row does. Use this in a handler whose second run may skip events, or give them other data.
+    ///
+    /// The key counts across calls and nodes, for ten minutes: see [`publish_once`](Self::publish_once). It must not be
+    /// empty. An [ephemeral](Event::fleeting) event is always sent.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was sent.
+    pub async fn emit_once<T: Serialize>(
+        &self,
+        key: impl fmt::Display,
+        event: Event<T>,
+        data: T,
+    ) -> Result<(), PublishError> {
+        self.emit_once_to(None, &key.to_string(), event, data)
     }
 
     /// Publishes a committed change of this topic's [shared state](super::Channel::load), from a route or a job. A
@@ -52,6 +76,22 @@ impl Topic {
         self.publish_for(Recipients::Everyone, event.change(version, data)?).map(drop)
     }
 
+    /// Sends an event with a key to one session, or else to all.
+    fn emit_once_to<T: Serialize>(
+        &self,
+        session: Option<SessionId>,
+        key: &str,
+        event: Event<T>,
+        data: T,
+    ) -> Result<(), PublishError> {
+        let to = session.map_or(Recipients::Everyone, |session| Recipients::only([session]));
+        if event.is_fleeting() {
+            return self.emit_to(to, event, data);
+        }
+        let key = event_key(session, event.name(), key)?;
+        self.publish_as(Identity::Key(key), to, event.message(data)?).map(drop)
+    }
+
     /// Sends an event to these recipients. Stores it in the topic's log, unless the event is ephemeral.
     fn emit_to<T: Serialize>(
         &self,
@@ -69,6 +109,17 @@ impl Topic {
     }
 }
 
+/// Returns the key under which an event is published. All versions must derive the same one. It is a digest, because the
+/// application's key may be long, and the id of a session is secret.
+fn event_key(to: Option<SessionId>, name: &str, key: &str) -> Result<PushKey, InvalidPushKey> {
+    if key.is_empty() {
+        return Err(InvalidPushKey { bytes: 0 });
+    }
+    let to = to.map(|session| session.to_string()).unwrap_or_default();
+    let digest = digest(&SHA256, format!("{to} {} {name}{key}", name.len()).as_bytes());
+    URL_SAFE_NO_PAD.encode(&digest.as_ref()[..16]).parse()
+}
+
 impl User {
     /// Sends an event to all devices of this user, and to the user's [inbox](super::App::inbox). A page hears it on the
     /// channel `@me`.
@@ -82,6 +133,24 @@ impl User {
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
         self.topic().emit(event, data).await
+    }
+
+    /// Does the same as [`emit`](Self::emit), but once for each key: see [`Topic::emit_once`].
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was sent.
+    pub async fn emit_once<T: Serialize>(
+        &self,
+        key: impl fmt::Display,
+        event: Event<T>,
+        data: T,
+    ) -> Result<(), PublishError> {
+        self.topic().emit_once(key, event, data).await
     }
 }
 
@@ -128,6 +197,24 @@ impl Caller {
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
         self.session.topic().emit_to(Recipients::only([self.id()]), event, data)
+    }
+
+    /// Does the same as [`emit`](Self::emit), but once for each key: see [`Topic::emit_once`].
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: nothing was sent.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing was sent.
+    pub async fn emit_once<T: Serialize>(
+        &self,
+        key: impl fmt::Display,
+        event: Event<T>,
+        data: T,
+    ) -> Result<(), PublishError> {
+        self.session.topic().emit_once_to(Some(self.id()), &key.to_string(), event, data)
     }
 
     /// Sends an event to all other subscribers of this channel. If the channel has
@@ -201,5 +288,19 @@ impl Caller {
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Caller").field("channel", self.session.path()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::derived;
+
+    #[test]
+    fn an_event_has_the_released_key() {
+        assert_eq!(
+            event_key(None, "said", "17").unwrap().to_string(),
+            derived::text("key of emit_once")
+        );
     }
 }

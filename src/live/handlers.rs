@@ -38,7 +38,7 @@ use crate::{
     base::{WarningLimiter, clock, logging::warn, message_of},
     hub::{AnswerSlot, Call, current_question, show},
     message::{Message, event::Named, refusal::code},
-    proto::{Close, CloseCode, ShownBy, wire::MAX_MESSAGE_BYTES},
+    proto::{Close, CloseCode, ShownBy},
 };
 
 /// After how long a handler is reported, because it delays its client's later calls.
@@ -155,6 +155,7 @@ impl Run<'_> {
         };
         let result = result
             .unwrap_or_else(|panic| Err(format!("it panicked: {}", message_of(&*panic)).into()));
+        self.session.hub().warn_of_other_data(format_args!("{:?} of {}", info.name, self.pattern));
         let Err(error) = result else {
             counts.ok.fetch_add(1, Relaxed);
             return Ok(());
@@ -171,14 +172,8 @@ impl Run<'_> {
         if !may_call {
             return refuse(code::FORBIDDEN, "you may only read this channel");
         }
-        let Outcome { change, answer } =
-            handler.function.call(CallReason::Call(session, data)).await?;
-        if let Some(change) = change {
-            session.topic().publish(change).await?;
-        }
-        if answer.as_ref().is_some_and(|answer| answer.as_bytes().len() > MAX_MESSAGE_BYTES) {
-            return Err(format!("its answer has more than {MAX_MESSAGE_BYTES} bytes").into());
-        }
+        let outcome = handler.function.call(CallReason::Call(session, data)).await?;
+        let answer = outcome.publish(session)?;
         // A call that is not stored has a slot for its answer. A push is answered by a message, if its client waits.
         match (answer, &self.slot) {
             (Some(answer), Some(slot)) => slot.set(answer),

@@ -22,6 +22,8 @@ mod disk;
 mod exclusive;
 mod final_messages;
 mod fleeting;
+#[cfg(feature = "node")]
+mod handler_runs;
 mod lending;
 mod limits;
 mod links;

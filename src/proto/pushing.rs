@@ -10,6 +10,8 @@ pub(super) mod outcomes;
 pub(super) mod post;
 pub(super) mod posts;
 pub(super) mod pushes;
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node runs handlers"))]
+pub(super) mod repeats;
 pub(super) mod runner;
 pub(super) mod waits;
 pub(super) mod watches;

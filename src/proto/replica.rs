@@ -227,9 +227,9 @@ impl Replica {
         self.note_active(id.origin);
         match op {
             Op::Published { topic, to, message, cause } => {
-                self.note_effect(cause.as_ref(), id);
                 let mut entry = Entry::new(id, topic, to, message);
                 entry.cause = cause;
+                self.note_effect(&entry);
                 let entry = self.deduplicate(Arc::new(entry), now);
                 self.store(entry, now);
             }
@@ -274,11 +274,11 @@ impl Replica {
     }
 
     /// Records a message as the effect of a push, so that a second run of its handler does not repeat it.
-    fn note_effect(&mut self, cause: Option<&Cause>, id: MessageId) {
-        if let Some(cause) = cause
+    fn note_effect(&mut self, entry: &Entry) {
+        if let Some(cause) = entry.cause()
             && let Some(known) = self.known_mut(cause.session)
         {
-            known.inbox.note(cause, id);
+            known.inbox.note_entry(cause, entry);
         }
     }
 

@@ -1,11 +1,15 @@
 //! `App` and `Channel`, as a page sees them on the wire. `tests/external/grpc/doors.rs` has all other clients.
 
 mod access;
+#[cfg(feature = "sim")]
+mod answers;
 mod compiler;
 mod ephemeral;
 mod local;
 #[cfg(feature = "sim")]
 mod lost_access;
+#[cfg(feature = "sim")]
+mod second_runs;
 mod sign_in;
 #[cfg(feature = "sim")]
 mod waiting;
@@ -237,6 +241,7 @@ async fn a_node_with_a_mistake_in_its_application_does_not_start() {
     let place = Place::new("live-mistakes");
     let open = || Channel::new(anyone);
     let with = |channel: Channel| App::new().channel("/room/{id}", channel);
+    let inbox = |messages| App::new().inbox(History { messages, ..History::default() });
     let minute = std::time::Duration::from_secs(60);
     for (app, expected) in [
         (with(open().on("say", say).on("say", say)), r#"two handlers for "say""#),
@@ -249,6 +254,9 @@ async fn a_node_with_a_mistake_in_its_application_does_not_start() {
         (with(open()).channel("/room/lobby", open()), "a path can match both"),
         (with(open()).at("/room/live"), "a path can match both"),
         (with(open()).sign_in(by_query).sign_in(by_query), "there are two sign-ins"),
+        (App::new().at("/a").merge(App::new().at("/b")), "keep one `App::at`"),
+        (App::new().merge(App::new().online(signed_in)).online(anyone), "keep one `App::online`"),
+        (inbox(5).merge(inbox(5)).merge(inbox(6)), "keep one `App::inbox`"),
         (App::new().channel("/room/*", open()), "write `{name}` for one segment"),
     ] {
         let error = exosphere::Error::from(place.node().mount(app).start().await.unwrap_err());

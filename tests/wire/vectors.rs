@@ -127,10 +127,12 @@ pub(crate) fn encode(frame: &Frame) -> Encoded {
 }
 
 fn link_values() -> Vec<(&'static str, Frame)> {
-    let hello = |addr: &str, have| {
+    let hello = |revision, addr: &str, have| {
         let addr: SocketAddr = addr.parse().expect("an address");
         let proof = Proof::from_bytes(std::array::from_fn(|at| at as u8));
-        Frame::Hello(Hello::new("chat", node(1), addr, have, proof))
+        let mut hello = Hello::new("chat", node(1), addr, have, proof);
+        hello.revision = revision;
+        Frame::Hello(hello)
     };
     let sessions = [(session(1), &position(&[(1, 40)])), (session(2), &position(&[(1, 12)]))];
     let report = |count| {
@@ -151,8 +153,9 @@ fn link_values() -> Vec<(&'static str, Frame)> {
                 frame: Encoded::have(&Position::new()).to_bytes(),
             },
         ),
-        ("hello", hello("127.0.0.1:5701", position(&[(2, 7)]))),
-        ("hello-ipv6", hello("[fd00::1]:5701", Position::new())),
+        ("hello", hello(0, "127.0.0.1:5701", position(&[(2, 7)]))),
+        ("hello-ipv6", hello(0, "[fd00::1]:5701", Position::new())),
+        ("hello-revision", hello(1, "[fd00::1]:5701", Position::new())),
         ("have", Frame::Have(position(&[(1, 41), (2, 7)]))),
         ("have-nothing", Frame::Have(Position::new())),
         ("report", Frame::Report(report(1))),

@@ -20,9 +20,9 @@ const MAX_RETRIES: u32 = 6;
 /// The node runs the handler up to six more times, after pauses that grow from 0.25 s to 8 s. The client's later
 /// messages wait meanwhile. If the last run asks again, the message fails as with any other error.
 ///
-/// What an earlier run has published or answered for a push is not published again, if each run does so in the same
-/// order. Writes to your database are repeated: give them [`Session::push_id`](crate::Session::push_id) as a unique
-/// key.
+/// A message is not published again if an earlier run has published one with its topic, recipients and event name, and
+/// with its number among those. Writes to your database are repeated: give them
+/// [`Session::push_id`](crate::Session::push_id) as a unique key.
 ///
 /// A channel's guard can return it too. A call then waits for the guard in the same way. On a raw route, only
 /// [`Handler::message`](crate::Handler::message) is run again. Elsewhere this is an ordinary error.

@@ -34,8 +34,8 @@ use crate::{
         message_of,
     },
     hub::{
-        AccessPermit, Allowed, BoundHandler, BucketOwner, Call, Denial, HandlerCall, HandlerFault,
-        RefusalCause, RefusedClient, Visit, counting_topics,
+        AccessPermit, Allowed, BoundHandler, BucketOwner, Call, CurrentCall, Denial, HandlerCall,
+        HandlerFault, RefusalCause, RefusedClient, Visit, counting_topics,
     },
     id::{Principal, PushKey, SessionId, TopicName},
     message::refusal::code,
@@ -226,6 +226,11 @@ impl BoundSession {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
         self.ensure_ready_called().await?;
+        let current = CurrentCall::unstored(self.id(), call.awaits_acknowledgement());
+        current.during(self.run_unstored(call)).await
+    }
+
+    async fn run_unstored(&self, call: Call) -> Result<(), Close> {
         if self.is_channel && !call.is_channel_envelope() {
             return Box::pin(self.call_own_channel(call)).await;
         }
@@ -240,13 +245,19 @@ impl BoundSession {
         }
         let mut retries = Retries::default();
         loop {
-            let result =
-                self.route.handler().call(&self.session, Call::Message(message.clone())).await;
+            let result = self.call_handler(Call::Message(message.clone())).await;
             match retries.pause_after(&result) {
                 Some(pause) if self.try_wait_before_retry(&result, pause).await => {}
                 _ => return result,
             }
         }
+    }
+
+    /// Runs the handler once for a client's message.
+    pub(super) async fn call_handler(&self, call: Call) -> Result<(), Close> {
+        let result = self.route.handler().call(&self.session, call).await;
+        self.session.hub().warn_of_other_data(&self.route.template);
+        result
     }
 
     /// Passes an event of the session, other than a message or a push, to the handler. Skips `Detached` and `Resumed`
@@ -318,7 +329,7 @@ impl BoundSession {
         call: Call,
     ) -> Result<Result<(), Close>, Panicked> {
         *sender.channel_route.lock() = Some(Arc::clone(&self.route));
-        let calling = async { self.route.handler().call(&self.session, call).await };
+        let calling = self.call_handler(call);
         let result = AssertUnwindSafe(self.run_charging_new_topics(calling)).catch_unwind().await;
         if matches!(result, Ok(Ok(()))) {
             *sender.channel_route.lock() = None;

@@ -15,10 +15,10 @@ use super::{bound::BoundSession, permission_cache::CachedPermission};
 use crate::{
     app::handler::Retries,
     base::logging::debug,
-    hub::{Call, PushScope, because},
+    hub::{Call, CurrentCall, PushScope},
     id::PushKey,
     message::Message,
-    proto::{Close, Core, PushFacts, wire::channels::Envelope},
+    proto::{Close, Core, HandlerRun, PushFacts, wire::channels::Envelope},
 };
 
 /// A push that this node has begun.
@@ -111,12 +111,8 @@ impl BoundSession {
         }
         hub.counters().received();
         let mut retries = Retries::default();
-        // `because` tags what the handler publishes with this push and a number. Each run numbers from the start, so
-        // what a retry publishes again is recognized as a duplicate.
-        while let Some((result, pause)) =
-            because(id, key.clone(), self.scope(push.facts), self.run_once(push, &mut retries))
-                .await
-        {
+        let call = || CurrentCall::of_push(id, key, push.facts, self.scope(push.facts));
+        while let Some((result, pause)) = call().during(self.run_once(push, &mut retries)).await {
             let Some(pause) = pause else {
                 match &result {
                     Err(close) if close.failure.is_none() => self.abort(close.clone(), Some(key)),
@@ -165,7 +161,7 @@ impl BoundSession {
             let call = Call::Message(message.clone());
             Box::pin(self.route_to_channel(self.session.path(), call, Some(key))).await?
         } else {
-            self.route.handler().call(&self.session, Call::Message(message.clone())).await
+            self.call_handler(Call::Message(message.clone())).await
         };
         let pause = retries.pause_after(&result);
         if pause.is_none() {
@@ -208,6 +204,7 @@ impl BoundSession {
     ) -> bool {
         let cause = result.as_ref().err().and_then(|close| close.failure.as_deref());
         debug!(cause, ?pause, "handler asks for another run");
+        CurrentCall::with_run(HandlerRun::restart);
         let clients = &self.session.directory().clients;
         // Boxed, so that other messages reserve no memory for the timer.
         Box::pin(clients.until_cancelled(tokio::time::sleep(pause))).await.is_some()

@@ -223,6 +223,9 @@ impl MeshTask {
         if !self.try_register_address(addr, peer, &connection).await {
             return;
         }
+        if greeted.hello.revision == 0 {
+            self.with_core(|core, _| core.handle_outdated_peer(peer)).await;
+        }
         let next = self.peers.add(peer, addr, established, own);
         self.peers.record_remote_address(peer, connection.remote_address());
         let active_connection_ids =

@@ -71,7 +71,7 @@ impl Core {
         }
     }
 
-    /// Returns the notices about a session's pushes and channels that its client has not confirmed.
+    /// Returns the answers and notices that a session's client has not confirmed, except those with pages of history.
     pub(super) fn unconfirmed_notices(&self, session: SessionId) -> Vec<Arc<Entry>> {
         let Some(private_topic) = self.replica.topics().by_name(&TopicName::private(session))
         else {
@@ -79,7 +79,9 @@ impl Core {
         };
         let confirmed = private_topic.settled().unwrap_or_default();
         let is_unconfirmed_notice = |entry: &&Arc<Entry>| {
-            !confirmed.covers(entry.id) && entry.cause().is_some_and(|cause| cause.key.is_news())
+            !confirmed.covers(entry.id)
+                && entry.to.include_application()
+                && entry.cause().and_then(Cause::as_answer).is_some()
         };
         private_topic.log.iter().filter(is_unconfirmed_notice).cloned().collect()
     }

@@ -66,6 +66,11 @@ impl Core {
         self.watches.handle_nodes(&self.peers);
     }
 
+    /// Records that `peer` runs version 0.2.0 or an earlier one.
+    pub fn handle_outdated_peer(&mut self, peer: NodeId) {
+        self.peers.liveness.outdated.insert(peer);
+    }
+
     /// Handles the loss of the link to `peer`. Frames on their way may be lost, and are sent again later.
     pub fn handle_link_down(&mut self, peer: NodeId) {
         self.queues.note_news();

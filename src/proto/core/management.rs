@@ -106,6 +106,33 @@ impl Core {
         Ok(())
     }
 
+    /// Carries out a dismissal for the known sessions, except that `spared` only stops reading its topics. It can still
+    /// get an answer. [`dismiss`](Self::dismiss) must follow.
+    #[cfg(feature = "node")]
+    pub(crate) fn dismiss_all_but(
+        &mut self,
+        spared: SessionId,
+        dismissal: &Dismissal,
+        now: Instant,
+    ) -> Result<(), Refused> {
+        self.check_not_leaving()?;
+        for (session, consequence) in dismissal.consequences(&self.replica) {
+            match consequence {
+                Consequence::Ends if session == spared => self.leave_all_silently(session, now)?,
+                Consequence::Ends => {
+                    self.dismiss(
+                        Dismissal::new(Dismissed::Session(session), &dismissal.close),
+                        now,
+                    )?;
+                }
+                Consequence::Leaves(topic) => {
+                    self.leave_with_reason(session, topic, &dismissal.close.reason, now)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Carries out a dismissal for this node's sessions. The deciding node `by` does so for all sessions that it knows,
     /// because their owners may be dead, or of an earlier version.
     ///

@@ -172,6 +172,23 @@ impl Core {
         Ok(())
     }
 
+    /// Takes a session that is about to end out of all topics except its private one. Its client gets no notice.
+    #[cfg(feature = "node")]
+    pub(super) fn leave_all_silently(
+        &mut self,
+        session: SessionId,
+        now: Instant,
+    ) -> Result<(), Refused> {
+        for key in self.replica.topics_of(session).to_vec() {
+            let topic = self.replica.topics().get(key).name.clone();
+            if topic.private_session().is_none() && self.replica.is_member(session, &topic) {
+                let until = self.replica.topics().end_of(&topic, self.replica.applied());
+                self.commit_leave(session, &topic, until, now)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Takes a member out of a topic. It still gets the messages before `until`. A channel ends with `reason`.
     pub(super) fn leave_at(
         &mut self,

@@ -94,6 +94,7 @@ impl Core {
                 return Push::Later;
             }
             let skips_numbers = inbox.would_skip_numbers(key);
+            let facts = PushFacts { numbers_by_kind: !self.peers.liveness.has_outdated(), ..facts };
             #[cfg(feature = "node")]
             let facts = facts.with_sender(&self.replica, session, message);
             self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);

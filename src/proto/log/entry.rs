@@ -180,7 +180,7 @@ impl Entry {
         self.is_value
     }
 
-    /// Returns whether this stands for messages that were lost before they came to this cluster: see
+    /// Returns whether this stands for messages that were lost before they came to the topic: see
     /// [`Core::publish_gap`](crate::proto::Core::publish_gap). Its readers get a gap.
     pub fn is_gap(&self) -> bool {
         let key = self.cause.as_ref().and_then(Cause::published_key);
@@ -188,6 +188,17 @@ impl Entry {
             |key: &PushKey| matches!(key, PushKey::Named(name) if name.starts_with(GAP_KEY));
         // If two nodes publish the same gap, the duplicate entry is emptied and is no gap.
         self.to.are_none() && !self.message.is_empty() && key.is_some_and(is_named)
+    }
+
+    /// Returns the payload of a gap that only these readers get.
+    #[cfg(feature = "node")]
+    pub(in crate::proto) fn gap_for(readers: &Recipients) -> Message {
+        Message::binary(rmp_serde::to_vec(readers).expect("writing to memory does not fail"))
+    }
+
+    /// Returns who gets this [gap](Self::is_gap). That is everyone, unless its payload names readers.
+    pub(in crate::proto) fn readers_of_gap(&self) -> Recipients {
+        rmp_serde::from_slice(self.message.as_bytes()).unwrap_or_default()
     }
 
     /// Returns the push that made a handler publish it, or the key with which it was published, if there was

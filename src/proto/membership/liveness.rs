@@ -25,6 +25,8 @@ pub(crate) struct Liveness {
     strangers: BTreeMap<NodeId, Instant>,
     /// The dead nodes that were lost without a goodbye, and so may return.
     pub(crate) silent: BTreeSet<NodeId>,
+    /// The nodes of version 0.2.0 or earlier.
+    pub(crate) outdated: BTreeSet<NodeId>,
 }
 
 impl Liveness {
@@ -35,6 +37,7 @@ impl Liveness {
             dead: BTreeMap::new(),
             strangers: BTreeMap::new(),
             silent: BTreeSet::new(),
+            outdated: BTreeSet::new(),
         }
     }
 
@@ -71,6 +74,14 @@ impl Liveness {
         self.dead.remove(&node);
         self.silent.remove(&node);
         self.strangers.remove(&node);
+        if !self.is_live(node) {
+            self.outdated.remove(&node);
+        }
+    }
+
+    /// Returns whether an outdated node is alive, or may be.
+    pub(crate) fn has_outdated(&self) -> bool {
+        self.outdated.iter().any(|node| self.live.contains(node) || self.silent.contains(node))
     }
 
     /// Returns the other nodes that are alive.

@@ -19,11 +19,14 @@ pub struct PushFacts {
     pub is_from_writer: bool,
     /// True if the key names this push in all sessions of its sender.
     pub has_unique_key: bool,
+    /// True if all nodes could number the handler's events by their kinds, which version 0.2.0 does not.
+    pub numbers_by_kind: bool,
 }
 
 impl PushFacts {
     const FROM_WRITER: u8 = 1;
     const UNIQUE_KEY: u8 = 2;
+    const BY_KIND: u8 = 4;
 
     /// Returns the facts that follow from a key alone.
     pub fn of_key(key: &PushKey) -> Self {
@@ -49,6 +52,7 @@ impl PushFacts {
         Self {
             is_from_writer: bits & Self::FROM_WRITER != 0,
             has_unique_key: bits & Self::UNIQUE_KEY != 0,
+            numbers_by_kind: bits & Self::BY_KIND != 0,
         }
     }
 
@@ -56,7 +60,8 @@ impl PushFacts {
     pub(in crate::proto) fn bits(self) -> Option<u8> {
         let from_writer = if self.is_from_writer { Self::FROM_WRITER } else { 0 };
         let unique_key = if self.has_unique_key { Self::UNIQUE_KEY } else { 0 };
-        Some(from_writer | unique_key).filter(|&bits| bits != 0)
+        let by_kind = if self.numbers_by_kind { Self::BY_KIND } else { 0 };
+        Some(from_writer | unique_key | by_kind).filter(|&bits| bits != 0)
     }
 }
 
@@ -67,7 +72,7 @@ mod tests {
     #[test]
     fn facts_are_read_as_they_were_written_and_later_ones_are_skipped() {
         for bits in 0..=u8::MAX {
-            assert_eq!(PushFacts::from_bits(bits).bits().unwrap_or(0), bits & 3);
+            assert_eq!(PushFacts::from_bits(bits).bits().unwrap_or(0), bits & 7);
         }
     }
 

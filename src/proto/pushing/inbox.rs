@@ -34,12 +34,13 @@ use super::{
     facts::PushFacts,
     handled_keys::HandledKeys,
     outcomes::KeptAnswer,
+    repeats::{EarlierEvent, EarlierEvents, EventKind},
     runner::{Runner, Running},
 };
 use crate::{
-    id::{Cause, MessageId, NodeId, PushKey, Seq},
+    id::{Answer, Cause, MessageId, NodeId, PushKey, Seq},
     message::Message,
-    proto::{Position, Threshold, tools::small_map::SmallMap},
+    proto::{Entry, Position, Threshold, tools::small_map::SmallMap},
 };
 
 /// How many pushes of one session may be open. At the limit, the node stops reading from its client.
@@ -82,6 +83,8 @@ pub struct OpenPush {
     pub facts: PushFacts,
     /// The operations that the handler has made for it so far.
     pub effects: BTreeMap<u32, MessageId>,
+    /// What a second run must know of those operations.
+    pub(crate) events: EarlierEvents,
     /// This node's run of the push, if this node has begun one.
     pub(crate) runner: Option<Runner>,
 }
@@ -95,6 +98,7 @@ impl OpenPush {
             message,
             facts: PushFacts::default(),
             effects: BTreeMap::new(),
+            events: EarlierEvents::default(),
             runner: None,
         }
     }
@@ -171,6 +175,22 @@ impl Inbox {
         if let Some(push) = self.find_mut(&cause.key) {
             push.effects.entry(cause.index).or_insert(id);
         }
+    }
+
+    /// Does the same as [`note`](Self::note), and remembers the kind and the data of an event.
+    pub(in crate::proto) fn note_entry(&mut self, cause: &Cause, entry: &Entry) {
+        let push = self.find_mut(&cause.key).filter(|_| cause.as_answer().is_none());
+        if let Some(push) = push.filter(|push| !push.effects.contains_key(&cause.index)) {
+            let kind = EventKind::of(entry.topic(), entry.to(), entry.message());
+            let checksum = entry.message().checksum();
+            push.events.insert(cause.index, EarlierEvent { id: entry.id(), kind, checksum });
+            // An event has no number among its kind if a snapshot has brought earlier ones, without their kinds.
+            let events = push.effects.len() - push.effects.range(Answer::Nothing.index()..).count();
+            if !push.facts.numbers_by_kind && push.events.counted() == events {
+                push.events.count(cause.index, kind);
+            }
+        }
+        self.note(cause, entry.id());
     }
 
     /// Returns the operation that was made for this cause, if the handler has not returned.

@@ -138,7 +138,7 @@ impl Replica {
             SnapshotPart::Message { mut entry, .. } => {
                 if self.lacks(&entry, restoring) {
                     // The sender may have closed the session, while this node still has the push.
-                    self.note_effect(entry.cause.as_ref(), entry.id);
+                    self.note_effect(&entry);
                     // The keys of old messages are forgotten. Their sender has found the duplicates.
                     if entry.age < KEPT_FOR && !self.is_known_duplicate(&entry) {
                         entry = self.deduplicate(entry, now);

@@ -105,6 +105,12 @@ impl Dismissal {
         })
     }
 
+    /// Returns whether this dismissal ends a session.
+    #[cfg(feature = "node")]
+    pub(crate) fn ends(&self, session: SessionId, replica: &Replica) -> bool {
+        self.consequences(replica).contains(&(session, Consequence::Ends))
+    }
+
     /// Returns the sessions that this dismissal concerns, as far as `replica` knows them, and whether each must end or
     /// only leave a topic.
     pub(crate) fn consequences(&self, replica: &Replica) -> Vec<(SessionId, Consequence<'_>)> {

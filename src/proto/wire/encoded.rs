@@ -30,7 +30,8 @@ impl Encoded {
 
     /// Encodes the frame that opens a link.
     pub fn hello(hello: &Hello) -> Self {
-        Head::new(kind::HELLO).array(hello).end()
+        let head = Head::new(kind::HELLO).array(hello);
+        if hello.revision == 0 { head.end() } else { head.array(&(hello.revision,)).end() }
     }
 
     /// Encodes the frame that reports what this node has stored.

@@ -153,7 +153,11 @@ impl Frame {
         is_text: bool,
     ) -> Result<Self, WireError> {
         Ok(match kind {
-            kind::HELLO => Self::Hello(header.read()?),
+            kind::HELLO => {
+                let hello = header.read()?;
+                let (revision,) = header.read_optional().unwrap_or_default();
+                Self::Hello(Hello { revision, ..hello })
+            }
             kind::HAVE => Self::Have(header.read::<(Position,)>()?.0),
             kind::REPORT => Self::Report(header.read()?),
             kind::FLEETING => Self::Fleeting(read_fleeting(header, payload, is_text)?),

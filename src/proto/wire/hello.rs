@@ -76,6 +76,10 @@ pub struct Hello {
     pub have: Position,
     /// The proof of the sender's identity.
     pub proof: Proof,
+    /// Which additions to the protocol the sender knows: 0 up to version 0.2.0, and 1 since. The frame has it in an array
+    /// of its own.
+    #[serde(skip)]
+    pub revision: u16,
 }
 
 impl Hello {
@@ -89,7 +93,7 @@ impl Hello {
         proof: Proof,
     ) -> Self {
         let cluster = cluster.to_owned();
-        Self { protocol: ProtocolRange::OURS, cluster, node, addr, have, proof }
+        Self { protocol: ProtocolRange::OURS, cluster, node, addr, have, proof, revision: 1 }
     }
 
     /// Returns the same hello with these protocol versions.

@@ -203,7 +203,7 @@ pub(super) async fn send(
         !matches!(outcome, Ok(PushOutcome::Pending))
     })
     .await;
-    outcome
+    outcome.or_else(|ended| hub.last_outcome(session, &key).ok_or(ended))
 }
 
 /// Returns the current outcome of a push, or the error for a session that has ended.

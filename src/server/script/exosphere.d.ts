@@ -141,7 +141,7 @@ export interface Gap {
   topic: string;
   /**
    * The client's last position, and the one that it continues from, as position tokens. Some of the messages
-   * between them are lost.
+   * between them are lost. Both are empty if the client has found the gap itself.
    */
   from: string;
   to: string;

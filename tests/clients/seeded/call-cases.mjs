@@ -113,6 +113,17 @@ export const CALL_CASES = {
     assert.deepEqual(heard, ["thrown", "a", "too_low", "thrown", "b", "too_low"]);
   },
 
+  async "a second run's copy of an event is skipped, with a gap if its data differs"(world) {
+    const { client } = await openApp(world);
+    const heard = [];
+    client.subscribe(ROOM, { onGap: () => void heard.push("gap") }).on("said", (text) => void heard.push(text));
+    await world.clock.pass(1000);
+    for (const text of "aab") world.cluster.publish(ROOM, event("said", text), undefined, { cause: "call" });
+    for (const text of "cd") world.cluster.publish(ROOM, event("said", text), undefined, { cause: "key", keyed: 1 });
+    await world.clock.pass(1000);
+    assert.deepEqual(heard, ["a", "gap", "c"]);
+  },
+
   async "a removed listener hears nothing more, not even the current event"(world) {
     const { client } = await openApp(world);
     const room = client.subscribe(ROOM);

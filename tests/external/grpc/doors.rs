@@ -260,3 +260,33 @@ async fn a_guard_that_refuses_a_subscriber_ends_its_subscription_on_a_stream() {
         assert!(end.headers.contains_key(ENDED), "{end:?}");
     }
 }
+
+#[tokio::test]
+async fn a_handler_that_removes_its_caller_answers_on_a_stream_and_to_a_send() {
+    use exosphere::live::{self, App, Topic, signed_in};
+
+    async fn leave(room: Topic, user: Principal) -> live::Result<u32> {
+        room.remove_person(&user, Close::new(CloseCode::Forbidden, "you have left")).await?;
+        Ok(7)
+    }
+    let place = Place::new("doors-leave");
+    let app = App::new().sign_in(async || Ok(Principal::new("ana")?));
+    let app = app.channel(ROOM, live::Channel::new(signed_in).on("leave", leave));
+    let node = place.node().mount(app).start().await.unwrap();
+    let addr = serve_grpc(&node);
+    let mut call = Call::new(addr).await;
+
+    for is_on_stream in [true, false] {
+        let session = call.subscribe(Said::new(SUBSCRIBE, ROOM)).await;
+        let leaving = Said::message(ROOM, r#"["leave"]"#).with(KEY, "first");
+        let answer = if is_on_stream {
+            call.say(leaving).await;
+            call.next().await
+        } else {
+            send_by(addr, "ana", leaving.of(&session)).await.unwrap()
+        };
+
+        assert_eq!((answer.kind, &*answer.payload), (ACK, "7"));
+        assert_eq!(call.next().await.code(), Code::PermissionDenied);
+    }
+}

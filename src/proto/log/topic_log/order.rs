@@ -160,20 +160,20 @@ impl TopicLog {
         cause.is_some_and(|cause| self.order.causes.get(&hash(cause)) > Some(&1))
     }
 
-    /// Returns whether `entry` is a duplicate for `session`: the same push has published another copy for that session,
-    /// and the session's position `received` covers that copy. Messages with an idempotency key never count here.
-    pub(in crate::proto) fn repeats(
+    /// Returns the copy of `entry` that the same push has published for `session`, if the session's position `received`
+    /// covers one. Messages with an idempotency key never count here.
+    pub(in crate::proto) fn received_copy(
         &self,
         entry: &Entry,
         session: SessionId,
         received: &Position,
-    ) -> bool {
-        let is_first = |kept: &Arc<Entry>| {
+    ) -> Option<&Arc<Entry>> {
+        if !self.is_repeated(entry) || entry.cause()?.published_key().is_some() {
+            return None;
+        }
+        self.iter().find(|kept| {
             kept.cause == entry.cause && received.covers(kept.place()) && kept.to.include(session)
-        };
-        self.is_repeated(entry)
-            && entry.cause().is_some_and(|cause| cause.published_key().is_none())
-            && self.iter().any(is_first)
+        })
     }
 
     /// Returns whether the log may not be sorted.

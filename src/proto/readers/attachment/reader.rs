@@ -8,10 +8,10 @@ use std::sync::Arc;
 use crate::{
     id::SessionId,
     proto::{
-        Cursor, Position, TopicKey, TopicState,
+        Cursor, Position, TopicKey, TopicLog, TopicState,
         readers::{
             batch::{Batch, Budget},
-            log_reader::{LogReader, Relevance},
+            log_reader::{LogReader, Next, Relevance},
         },
     },
 };
@@ -87,30 +87,22 @@ impl Reader {
             && let Some(mut next) = self.log.peek(&topic.log)
         {
             let entry = next.entry;
-            if let Some(until) = &self.until {
-                if !until.covers(entry.place()) {
-                    self.log.leave_out(&next); // The session may join again and then need this message.
-                    continue;
-                }
-                if next.relevance == Relevance::Message
-                    && topic.log.is_missed_duplicate(entry, session, (&self.log.given, until))
-                {
-                    next.relevance = Relevance::Gap;
-                }
+            if self.until.as_ref().is_some_and(|until| !until.covers(entry.place())) {
+                self.log.leave_out(&next); // The session may join again and then need this message.
+                continue;
             }
+            next.relevance = self.relevance_for(session, &next, &topic.log);
             if next.relevance == Relevance::Gap && batch.entries.len() > entries_before {
                 batch.more = true; // A batch lists gaps first, so this gap must wait for the next batch.
                 break;
             }
-            // A client that has subscribed after the first copy cannot recognize the second as a duplicate.
-            let is_repeated = self.permission == ReadPermission::Granted
-                && topic.log.repeats(entry, session, &self.log.given);
             if let Some(gap) = self.log.take(&next, &topic.name) {
-                batch.gaps.push(gap);
-            } else if next.relevance == Relevance::Message
-                && entry.to().include(session)
-                && !is_repeated
-            {
+                // A page loads its data for each gap, so adjacent ones are joined.
+                match batch.gaps.last_mut().filter(|last| last.topic == gap.topic) {
+                    Some(last) => last.to = gap.to,
+                    None => batch.gaps.push(gap),
+                }
+            } else if next.relevance == Relevance::Message {
                 left.spend(entry);
                 batch.entries.push(Arc::clone(entry));
             } else {
@@ -118,5 +110,27 @@ impl Reader {
             }
         }
         ReadOutcome { has_skipped }
+    }
+
+    /// Returns what an entry is to this session. It is `Known` if the session does not need it.
+    fn relevance_for(&self, session: SessionId, next: &Next<'_>, log: &TopicLog) -> Relevance {
+        let entry = next.entry;
+        let given = &self.log.given;
+        let is_missed = |until| log.is_missed_duplicate(entry, session, (given, until));
+        match next.relevance {
+            Relevance::Gap if !entry.readers_of_gap().include(session) => Relevance::Known,
+            Relevance::Message if self.until.as_ref().is_some_and(is_missed) => Relevance::Gap,
+            Relevance::Message if !entry.to().include(session) => Relevance::Known,
+            // A client that has subscribed after the first copy cannot recognize the second as a duplicate.
+            Relevance::Message if self.permission == ReadPermission::Granted => {
+                let data = entry.message().as_bytes();
+                match log.received_copy(entry, session, given) {
+                    Some(copy) if copy.message().as_bytes() == data => Relevance::Known,
+                    Some(_) => Relevance::Gap,
+                    None => Relevance::Message,
+                }
+            }
+            relevance => relevance,
+        }
     }
 }

@@ -322,6 +322,11 @@ impl Subscription {
             if next.relevance == Relevance::Known && self.is_from_before_joining(entry) {
                 next.relevance = Relevance::of_new(entry);
             }
+            next.relevance = match next.relevance {
+                Relevance::Message if entry.to().include_application() => self.causes.record(entry),
+                Relevance::Gap if entry.readers_of_gap().include_application() => Relevance::Gap,
+                _ => Relevance::Known,
+            };
             if is_last {
                 self.given.pass(entry.place());
             }
@@ -330,10 +335,7 @@ impl Subscription {
                 read.push(Reading::Missed { gap, position: self.given.clone() });
                 continue;
             }
-            let is_due = next.relevance == Relevance::Message && entry.to().include_application();
-            // Publish keys need no check here: the node has already deduplicated those messages.
-            let cause = entry.cause().filter(|cause| cause.published_key().is_none());
-            if is_due && self.causes.try_remember(cause) {
+            if next.relevance == Relevance::Message {
                 left.spend(entry);
                 let position = self.given.clone();
                 read.push(Reading::Message { entry: Arc::clone(entry), position });
@@ -414,7 +416,8 @@ impl Subscription {
 /// message.
 #[derive(Debug, Default)]
 struct RecentCauses {
-    known: BTreeSet<Cause>,
+    /// The checksum of the first message with each cause.
+    known: BTreeMap<Cause, u64>,
     order: VecDeque<Cause>,
 }
 
@@ -422,19 +425,22 @@ impl RecentCauses {
     /// How many causes are remembered. At the limit, the first one is forgotten.
     const MAX: usize = 1_024;
 
-    /// Remembers the cause of a message, which is the push that published it. Returns false if the cause was known, so
-    /// that the message is a duplicate. `None` always counts as new. Only the last `MAX` causes are kept.
-    fn try_remember(&mut self, cause: Option<&Cause>) -> bool {
-        let Some(cause) = cause else { return true };
-        let is_new = self.known.insert(cause.clone());
-        if is_new {
-            self.order.push_back(cause.clone());
+    /// Remembers the push that has published a message. A second copy is `Known`, or a gap if its data differs.
+    fn record(&mut self, entry: &Entry) -> Relevance {
+        // Publish keys need no check here: the node has already deduplicated those messages.
+        let cause = entry.cause().filter(|cause| cause.published_key().is_none());
+        let Some(cause) = cause else { return Relevance::Message };
+        let checksum = entry.message().checksum();
+        if let Some(&first) = self.known.get(cause) {
+            return if first == checksum { Relevance::Known } else { Relevance::Gap };
         }
+        self.known.insert(cause.clone(), checksum);
+        self.order.push_back(cause.clone());
         if self.order.len() > Self::MAX
             && let Some(first) = self.order.pop_front()
         {
             self.known.remove(&first);
         }
-        is_new
+        Relevance::Message
     }
 }

@@ -109,7 +109,7 @@ export class OriginProgress {
   }
 }
 
-/** @typedef {[name: string, id: string, keyed?: number | null]} Cause A cause, its first message, and that one's time if the cause is a key. */
+/** @typedef {[name: string, id: string, keyed?: number | null, checksum?: number]} Cause A cause, and its first message. That has a time if the cause is a key. */
 
 /** Detects duplicate messages. */
 export class DuplicateFilter {
@@ -162,13 +162,22 @@ export class DuplicateFilter {
   }
 
   /** Returns whether a message is the first one with its cause. */
-  isFirst({ cause, id, keyed = undefined }) {
+  isFirst({ cause, id, keyed = undefined, message = "", binary = "" }) {
     if (cause === undefined) return true;
     // A message is published twice if a node was taken for dead by mistake. Only the first one counts.
-    const first = this.#causes.get(cause) ?? [cause, id, keyed];
+    const first = this.#causes.get(cause) ?? [cause, id, keyed, checksum(message + binary)];
     const later = (keyed ?? NaN) - (first[2] ?? NaN);
     setRecent(this.#causes, cause, later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first, CAUSES_LIMIT);
     return first[1] === id || Math.abs(later) >= DUPLICATE_WINDOW_MS;
+  }
+
+  /**
+   * Returns whether another run of a handler has published other data in the place of this message.
+   * @type {(frame: { cause?: string, keyed?: number, message?: string, binary?: string }) => boolean}
+   */
+  hasOtherData({ cause, keyed, message = "", binary = "" }) {
+    const first = this.#causes.get(cause)?.[3];
+    return keyed === undefined && first !== undefined && first !== checksum(message + binary);
   }
 
   /** Returns the latest causes, to be saved for the next page load. */
@@ -183,6 +192,13 @@ export class DuplicateFilter {
     setRecent(this.#values, topic, order, ORIGINS_LIMIT);
     return true;
   }
+}
+
+/** @type {(text: string) => number} Returns the FNV-1a hash of a text. */
+function checksum(text) {
+  let hash = 0x811c9dc5;
+  for (let at = 0; at < text.length; at += 1) hash = Math.imul(hash ^ text.charCodeAt(at), 0x01000193);
+  return hash;
 }
 
 /** Splits a message's id into a key for its topic and origin, and its sequence number. */
