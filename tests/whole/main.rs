@@ -50,6 +50,8 @@ mod licensed;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod lines;
 mod net;
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
+mod ordinary;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod pushes;
 mod queues;
