@@ -15,6 +15,8 @@ const PART_BYTES = 16384;
 export class Cluster {
   /** What the handlers were given: `{ user, topic, text }`. */
   handled = [];
+  /** The state of each session at its end. */
+  closedWhile = [];
   /** Each run of a handler, also for changes: `{ text, key, session, knows }`. `knows` has the sessions of that time. */
   runs = [];
   hasHadSessions = false;
@@ -305,6 +307,7 @@ export class Cluster {
   }
 
   #close(session, code, reason) {
+    this.closedWhile.push(session.link === null ? "detached" : "attached");
     this.#detach(session, code, reason);
     this.#sessions.delete(session.id);
   }

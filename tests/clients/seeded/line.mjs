@@ -30,6 +30,8 @@ export class Line {
   latencyMs = LATENCY_MS;
   /** How much later the answer to a POST ends. */
   postMs = 0;
+  /** How long a new connection takes before it carries anything. */
+  dialMs = 0;
   /** How many bytes have passed in each direction, and which hosts were dialed. */
   sent = { up: 0, down: 0, hosts: new Set() };
   #clock;
@@ -90,7 +92,7 @@ export class Line {
     this.sent.hosts.add(host);
     let isDead = fault === "dead" || (kind === "one frozen" && this.#goesToFrozen()) || (kind === "every other frozen" && this.#count++ % 2 === 0);
     const direction = (isUp) => {
-      let free = 0;
+      let free = this.#clock.now + this.dialMs;
       return (act, bytes = 0) => {
         free = Math.max(free, this.#clock.now) + (this.fault === "slow" ? bytes / this.slowBytesPerMs : 0);
         const arrive = () => !isDead && (isUp || pipe.isHeard) && ((this.sent[isUp ? "up" : "down"] += bytes), act());

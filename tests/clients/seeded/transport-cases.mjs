@@ -40,6 +40,14 @@ export const ON_EACH_TRANSPORT = {
     }
   },
 
+  async "a close does not count as a lost connection"({ open, clock, cluster, line }) {
+    const { client } = await open();
+    line.dialMs = 50;
+    client.close();
+    await clock.pass(2000);
+    assert.deepEqual(cluster.closedWhile, ["attached"]);
+  },
+
   async "a mark that comes during a slow POST is confirmed"({ open, clock, cluster, line }) {
     const { client } = await open();
     line.postMs = 400;

@@ -22,6 +22,8 @@ const RESTART_MS = 10_000;
 const LONGEST_RESTART_PAUSE_MS = 2000;
 // How many kinds of fleeting messages wait for a POST. Beyond that, the oldest is dropped.
 const FLEETING_KINDS = 32;
+// How long the node has to end the stream or the poll, after the client has closed its session.
+const CLOSE_MS = 1000;
 const WEBSOCKET_PROBE_TIMEOUT_MS = 10_000;
 // Heartbeats that follow each other within this time mean that the node is receiving a long message.
 const RECEIVING_MS = 3000;
@@ -236,10 +238,15 @@ class HttpConnection {
   close(code) {
     if (this.#isClosed) return;
     this.#closing.abort();
-    this.#listening.abort();
     this.#scheduler?.close();
     clearTimeout(this.#timer);
     if (code === 1000) sendCloseBeacon(this.#url({ "X-Atmosphere-Transport": "close" }), this.#hooks.credentials);
+    if (code === 1000 && this.#series !== null) {
+      // An abort would overtake the close, and the node would count a lost connection.
+      /** @type {any} */
+      const timer = setTimeout(() => this.#listening.abort(), CLOSE_MS);
+      timer.unref?.();
+    } else this.#listening.abort();
   }
 
   get isOpen() {
@@ -288,10 +295,11 @@ class HttpConnection {
     const series = this.#series;
     const url = this.#url({ "X-Atmosphere-Transport": transport, ...(isContended && { "X-Heartbeat-Server": TURN_S }), ...(this.#wasAborted && { "X-Exosphere-Series": null }) });
     let frames = 0;
-    const { credentials, onHeaders } = this.#hooks;
+    const { credentials } = this.#hooks;
+    const onHeaders = (/** @type {Headers} */ headers) => this.#isClosed || this.#hooks.onHeaders?.(headers);
     const answer = await request(url, { credentials, onHeaders, signal: this.#listening.signal, onPiece: (piece) => (frames += this.#read(piece)) });
     this.#partialLine = "";
-    if (!answer.ok) return answer;
+    if (!answer.ok || this.#isClosed) return answer;
     if (frames === 0 && (answer.status === 200 || this.#series === null)) return { why: "the answer is not from a node" };
     if (transport === "sse") return {};
     this.#hooks.onData();
@@ -334,6 +342,7 @@ class HttpConnection {
 
   /** @type {(piece: string) => number} Passes each complete `data:` line on as one frame. Returns how many there were. */
   #read(piece) {
+    if (this.#isClosed) return 0;
     const lines = piece.split("\n");
     lines[0] = this.#partialLine + lines[0];
     this.#partialLine = lines.pop();
