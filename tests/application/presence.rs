@@ -37,6 +37,11 @@ fn names<'a>(people: impl IntoIterator<Item = &'a Person>) -> Vec<&'a str> {
     principals.map(|principal| principal.map_or("", Principal::as_str)).collect()
 }
 
+fn counts(cluster: &Cluster) -> [usize; 3] {
+    cluster
+        .run(async { [0, 1, 2].map(|node| cluster.topic(node, ROOM).unwrap().presence().count()) })
+}
+
 /// Runs the cluster for a while, and returns the changes in that time.
 fn changes_in(
     cluster: &Cluster,
@@ -103,22 +108,81 @@ fn presence_does_not_change_when_a_client_reloads_or_moves() {
 }
 
 #[test]
-fn people_leave_once_their_node_is_detected_dead_unless_they_reconnected() {
-    for seed in 0..4 {
-        let grace = seconds(600); // The grace period does not apply when a node dies.
-        let cluster = Cluster::builder(seed).presence_grace(grace).route(ROOM, || ignore);
+fn the_users_of_a_dead_or_frozen_node_get_their_grace_period() {
+    for (seed, fault) in (0..).zip([Cluster::crash, Cluster::freeze]) {
+        let cluster = Cluster::builder(seed).presence_grace(seconds(20)).route(ROOM, || ignore);
         let cluster = cluster.start().unwrap();
         let (ana, bob) = (enter(&cluster, "ana", 0), enter(&cluster, "bob", 0));
         cluster.run_for(seconds(1));
         let mut changes = cluster.topic(1, ROOM).unwrap().presence().changes();
         cluster.run(changes.next()).unwrap();
-        cluster.crash(0);
+        fault(&cluster, 0);
         ana.disconnect();
-        let seen = changes_in(&cluster, DETECTION, &mut changes);
+        bob.disconnect();
+        assert!(changes_in(&cluster, seconds(10), &mut changes).is_empty(), "seed {seed}");
+        // One node is new, and the other is asked for the first time.
+        cluster.restart(0);
+        cluster.heal();
+        cluster.run_for(seconds(5));
+        assert_eq!(counts(&cluster), [2; 3], "seed {seed}");
+        bob.connect(1);
+        let seen = changes_in(&cluster, seconds(5) + DETECTION, &mut changes);
         assert_eq!(seen.len(), 1, "seed {seed}: {seen:?}");
-        assert_eq!((names(&seen[0].left), seen[0].count), (vec!["ana"], 1), "seed {seed}");
-        assert!(bob.is_connected());
-        assert_eq!(cluster.topic(2, ROOM).unwrap().presence().count(), 1, "seed {seed}");
+        assert_eq!((names(&seen[0].left), counts(&cluster)), (vec!["ana"], [1; 3]), "seed {seed}");
+    }
+}
+
+#[test]
+fn users_get_one_grace_period_after_a_crash_of_all_nodes() {
+    let cluster = Cluster::builder(1).stores(true).presence_grace(seconds(20));
+    let cluster = cluster.route(ROOM, || ignore).start().unwrap();
+    let ana = enter(&cluster, "ana", 0);
+    cluster.run_for(seconds(1));
+    (0..3).for_each(|node| cluster.crash(node));
+    ana.disconnect();
+    (0..3).for_each(|node| cluster.restart(node));
+    cluster.run_for(seconds(19));
+    assert_eq!(counts(&cluster), [1; 3]);
+    cluster.run_for(seconds(11));
+    assert_eq!(counts(&cluster), [0; 3]);
+    let _bob = enter(&cluster, "bob", 2);
+    cluster.run_for(seconds(1));
+    for node in 0..2 {
+        cluster.restart(node);
+        cluster.run_for(seconds(3));
+        assert_eq!(counts(&cluster), [1; 3], "the restart of node {node} brings nobody back");
+    }
+}
+
+#[cfg(feature = "client")]
+#[tokio::test]
+async fn users_get_their_grace_period_after_an_orderly_stop_of_all_nodes() {
+    use crate::support::{Place, limits, meet, serve, spawn, until};
+
+    let place = Place::new("presence-restart");
+    let stores = tempfile::tempdir().unwrap();
+    let start = async |store: &str| {
+        let limits = limits(|limits| limits.presence_grace = seconds(600));
+        let node = place.node().store(stores.path().join(store)).limits(limits);
+        node.route(ROOM, ignore).start().await.unwrap()
+    };
+    let count = |node: &exosphere::Node| node.topic(ROOM).unwrap().presence().count();
+    let nodes = [start("a").await, start("b").await];
+    meet(nodes.each_ref()).await;
+    for node in &nodes {
+        let url = format!("ws://{}{ROOM}?X-Exosphere-Postman=1", serve(node));
+        let (socket, _) = tokio_tungstenite::connect_async(url).await.unwrap();
+        spawn(futures_util::StreamExt::count(socket));
+    }
+    until("both are listed", || nodes.iter().all(|node| count(node) == 2)).await;
+    for node in nodes {
+        node.shutdown().await;
+    }
+    let nodes = [start("a").await, start("b").await];
+    meet(nodes.each_ref()).await;
+    assert_eq!(nodes.each_ref().map(count), [2, 2]);
+    for node in nodes {
+        node.shutdown().await;
     }
 }
 

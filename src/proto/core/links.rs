@@ -36,7 +36,7 @@ impl Core {
         self.reinstate_origins_in(&have);
         self.reinstate_origin(peer);
         self.replica.strip(&mut have); // Removes the retired nodes.
-        self.audiences.departures.handle_link(&have, &self.replica, now);
+        self.audiences.departures.handle_link(peer, &have, &self.replica, now);
         // The peer may know that the messages which it is about to send are handled.
         let has_read_alone = !self.exclusives.is_empty() && self.peers.linked().is_empty();
         if has_read_alone && !self.sync.is_waiting() && !self.replica.applied().includes(&have) {

@@ -101,6 +101,9 @@ impl Core {
         if self.sync.is_waiting() != was_waiting {
             self.recheck_subscriptions(now);
         }
+        if !search.is_going_on && !matches!(stage, Stage::Behind(_)) {
+            self.audiences.handle_ready(&self.replica, self.limits.presence_grace, now);
+        }
         stage
     }
 

@@ -18,6 +18,7 @@
 
 mod changes;
 mod departures;
+mod restart;
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::{AudienceKey, Audiences, Identity, SeenSession};
 use crate::{
     id::{SessionId, TopicName},
-    proto::{Change, Detachment, Presence, Replica, SessionRecord, TopicKey, TopicState},
+    proto::{Change, Presence, Replica, SessionRecord, TopicKey, TopicState},
 };
 
 impl Audiences {
@@ -39,7 +39,7 @@ impl Audiences {
         let add = |session: &SessionRecord| {
             let seen = seen_session(replica, session, grace, now);
             self.update_member(key, &seen, now);
-            self.apply_inherited_grace(key, &seen, now);
+            self.apply_inherited_grace(key, session, &seen, now);
         };
         match topic.map(|name| replica.topics().by_name(name)) {
             None => replica.sessions().for_each(add),
@@ -104,10 +104,33 @@ impl Audiences {
         }
     }
 
+    /// Begins the grace period after a restart again when the node is first ready, because no client could return
+    /// before.
+    #[cfg(feature = "node")]
+    pub(in crate::proto) fn handle_ready(
+        &mut self,
+        replica: &Replica,
+        grace: Duration,
+        now: Instant,
+    ) {
+        if self.departures.restart.as_mut().is_some_and(|restart| restart.try_renew(now + grace)) {
+            for session in replica.sessions().filter(|record| record.presence != Presence::Attached)
+            {
+                self.handle_change(&Change::Detached(session.id), replica, grace, now);
+            }
+        }
+    }
+
     /// Lists the person of a detached session for the rest of its inherited grace period, if it has one. The session
     /// must belong to the audience. A person who stays at least that long anyway is left alone.
-    fn apply_inherited_grace(&mut self, key: AudienceKey, seen: &SeenSession, now: Instant) {
-        let Some(end) = self.departures.inherited_end(seen.session) else { return };
+    fn apply_inherited_grace(
+        &mut self,
+        key: AudienceKey,
+        session: &SessionRecord,
+        seen: &SeenSession,
+        now: Instant,
+    ) {
+        let Some(end) = self.departures.inherited_end(session) else { return };
         let leaves_at = end.min(seen.leaves_at);
         let person = self.get(key).and_then(|audience| audience.people.get(&seen.identity));
         let stays = person.is_some_and(|person| person.leaves_at.is_none_or(|at| at >= leaves_at));
@@ -144,7 +167,7 @@ impl Audiences {
         let seen = seen_session(replica, session, grace, now);
         if let Some(cluster) = self.find(None) {
             self.update_member(cluster, &seen, now);
-            self.apply_inherited_grace(cluster, &seen, now);
+            self.apply_inherited_grace(cluster, session, &seen, now);
             self.schedule_attribute_rebuild(cluster, &seen, now);
         }
         for topic in topics.iter().filter_map(|&key| replica.topics().try_get(key)) {
@@ -152,7 +175,7 @@ impl Audiences {
                 let is_member = is_in(topic, id);
                 self.update(key, &seen, is_member, now);
                 if is_member {
-                    self.apply_inherited_grace(key, &seen, now);
+                    self.apply_inherited_grace(key, session, &seen, now);
                 }
                 self.schedule_attribute_rebuild(key, &seen, now);
             }
@@ -194,14 +217,12 @@ pub(super) fn seen_session(
         Some(principal) => Identity::Principal(principal.clone()),
         None => Identity::Session(session.id),
     };
-    // No grace period after a node's death: detection took seconds, enough for clients to reconnect.
-    let is_dead = session.presence == Presence::Detached(Detachment::NodeDied);
     SeenSession {
         session: session.id,
         identity,
         attributes: replica.attributes(session.id).cloned().unwrap_or_default(),
         is_attached: session.presence == Presence::Attached,
-        leaves_at: if is_dead { now } else { now + grace },
+        leaves_at: now + grace,
     }
 }
 

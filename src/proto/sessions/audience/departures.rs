@@ -13,10 +13,11 @@ use std::{
 use super::{
     SeenSession,
     changes::{is_in, seen_session},
+    restart::RestartGrace,
 };
 use crate::{
     id::{NodeId, SessionId, TopicName},
-    proto::{Op, Position, Presence, Replica},
+    proto::{Op, Position, Presence, Replica, SessionRecord},
 };
 
 /// How many pairs of a session and a topic are remembered. At the limit, the oldest is forgotten.
@@ -41,16 +42,19 @@ pub(in crate::proto) struct RecentDepartures {
     inherited: BTreeMap<SessionId, Instant>,
     /// When the last of those ends.
     inherited_until: Option<Instant>,
+    pub(super) restart: Option<RestartGrace>,
 }
 
 impl RecentDepartures {
     /// Notes a new link to a peer that has stored `have`.
     pub(in crate::proto) fn handle_link(
         &mut self,
+        peer: NodeId,
         have: &Position,
         replica: &Replica,
         now: Instant,
     ) {
+        self.restart.take_if(|restart| restart.is_survivor(peer));
         self.first_link_at.get_or_insert(now);
         self.backlog.merge(have);
         replica.strip(&mut self.backlog);
@@ -74,6 +78,10 @@ impl RecentDepartures {
             Op::SessionDetached { session, .. }
             | Op::SessionClosed { session, .. }
             | Op::ClosedKnowing { session, .. } => (*session, None),
+            // An adoption detaches the session of a dead node.
+            Op::SessionClaimed(claimed) if claimed.session.presence != Presence::Attached => {
+                (claimed.session.id, None)
+            }
             Op::Left { session, topic, .. } => (*session, Some(topic)),
             _ => return,
         };
@@ -96,8 +104,10 @@ impl RecentDepartures {
         self.expire(now);
     }
 
-    pub(in crate::proto) fn clear(&mut self) {
-        *self = Self::default();
+    /// Forgets the departures that were loaded from a store, because they are old. Begins the grace period after a
+    /// restart, which ends at `until`.
+    pub(in crate::proto) fn handle_loaded(&mut self, replica: &Replica, until: Instant) {
+        *self = Self { restart: RestartGrace::new(replica.known(), until), ..Self::default() };
     }
 
     /// Remembers a peer's report that the grace period of `session` ends at `until`.
@@ -129,6 +139,10 @@ impl RecentDepartures {
         now: Instant,
     ) -> Vec<(SessionId, u32)> {
         let mut ends = self.inherited.clone();
+        if self.restart.as_ref().is_some_and(|restart| restart.lasts(now)) {
+            let end_of = |session: &SessionRecord| Some((session.id, self.inherited_end(session)?));
+            ends.extend(replica.sessions().filter_map(end_of).take(MAX_INHERITED));
+        }
         for seen in self.of(None) {
             ends.insert(seen.session, seen.leaves_at);
         }
@@ -145,9 +159,11 @@ impl RecentDepartures {
         self.first_link_at.is_some_and(|at| now < at + grace)
     }
 
-    /// Returns when the grace period of a session ends, if a peer has reported one.
-    pub(super) fn inherited_end(&self, session: SessionId) -> Option<Instant> {
-        self.inherited.get(&session).copied()
+    /// Returns when the grace period of a session ends, if a peer has reported one, or a restart has begun one.
+    pub(super) fn inherited_end(&self, session: &SessionRecord) -> Option<Instant> {
+        let after_restart =
+            self.restart.as_ref().and_then(|restart| restart.end_for(session.presence));
+        self.inherited.get(&session.id).copied().max(after_restart)
     }
 
     /// Returns the sessions that have left a topic, or the whole cluster, the earliest first.
