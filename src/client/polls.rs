@@ -288,7 +288,8 @@ impl<'a> Polls<'a> {
     ) -> io::Result<HttpResponse> {
         let began = clock::now();
         let is_long = post.body.len() >= LONG_POST_BYTES;
-        let protocol_headers = [self.session(), (SERIES, post.series.clone())];
+        let protocol_headers =
+            [self.session(), (SERIES, post.series.clone().or_else(|| self.series()))];
         self.shared.update_without_waking(|machine, now| {
             machine.wait_clock.handle_posting(is_long, now);
             machine.handle_posting(now);
@@ -413,6 +414,10 @@ impl<'a> Polls<'a> {
                 }
             }
         }
+        // A confirmation of an earlier series confirms nothing, and would lead the pushes to that series' node.
+        unconfirmed.take_if(|Confirmation { series, .. }| {
+            self.series.lock().as_ref().is_some_and(|current| !series.starts_with(&current.name))
+        });
         if let Some(Confirmation { series, frame }) = unconfirmed
             && post.body.len() <= batch_bytes
         {

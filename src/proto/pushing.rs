@@ -13,5 +13,7 @@ pub(super) mod pushes;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node runs handlers"))]
 pub(super) mod repeats;
 pub(super) mod runner;
+#[cfg(feature = "node")]
+pub(super) mod series_name;
 pub(super) mod waits;
 pub(super) mod watches;

@@ -75,10 +75,7 @@ impl Feed {
         let connection = negotiation.connection();
         let attached = hub.attach_after(waited, requested, new_id, permit, connection, request);
         permit.show(hub, attached.session); // Stores the guard's presence attributes.
-        let series = negotiation.has_series().then(|| Uuid::new_v4().as_u64_pair().0);
-        if let Some(series) = series {
-            hub.with(|core, _| core.set_series(attached.key, series));
-        }
+        let series = negotiation.has_series().then(|| begin_series(hub, attached.key));
         expire(hub, attached.key, permit.holder()); // For when the credential expires.
         let bookmark = negotiation.uses_position_tokens().then(|| bookmark(hub, negotiation, path));
         if let Some(position) = &position {
@@ -153,6 +150,11 @@ impl Feed {
         tokio::time::timeout(NEWS_TIMEOUT, self.hub().until_reported(has_reported)).await.ok()?;
         self.hub().with(|core, _| core.parting(self.key()))
     }
+}
+
+/// Names the series of an attachment. One that has already ended gets a random name.
+fn begin_series(hub: &Hub, key: AttachmentKey) -> u64 {
+    hub.with(|core, _| core.begin_series(key)).unwrap_or_else(|| Uuid::new_v4().as_u64_pair().0)
 }
 
 /// Resumes a session's delivery in `path` from the position that its client reports.
@@ -236,6 +238,14 @@ pub(super) async fn catch_up_with_peers(hub: &Hub, tasks: &Tasks) {
     let heard_of = hub.with(|core, _| core.heard_of());
     let applied = hub.until_reported(|core| core.replica().applied().includes(&heard_of));
     wait(tasks, NEWS_TIMEOUT, applied).await;
+}
+
+/// Waits until this node has the claim that has begun a client's `series`. Returns false if that does not arrive soon.
+pub(super) async fn try_catch_up_with_series(hub: &Hub, session: SessionId, series: u64) -> bool {
+    let is_decided =
+        |core: &Core| !core.lacks_series(session, series) || core.is_series_cut_off(series);
+    let _ = tokio::time::timeout(NEWS_TIMEOUT, hub.until_reported(is_decided)).await;
+    !hub.read(|core| core.lacks_series(session, series))
 }
 
 /// Waits until the record of `requested_session` has replicated to this node, or the node has caught up without it.

@@ -27,6 +27,8 @@ mod ceilings;
 #[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod channels;
 mod cluster;
+#[cfg(all(feature = "client", feature = "sim"))]
+mod crossings;
 mod crowd;
 #[cfg(feature = "client")]
 mod deploys;

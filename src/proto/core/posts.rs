@@ -7,6 +7,8 @@ use crate::{
     id::NodeId,
     proto::{Mark, Post, PostKey, Posted, PushFacts, pushing::posts::Poster},
 };
+#[cfg(feature = "node")]
+use crate::{id::SessionId, proto::pushing::series_name::SeriesName};
 
 impl Core {
     /// Accepts a post, a request with pushes that a client sends next to its connection, or forwards it to the node
@@ -36,6 +38,29 @@ impl Core {
         if let Some(attachment) = self.attachments.get_mut(key) {
             attachment.series = Some(series);
         }
+    }
+
+    /// Names an attachment's series after its session's claim. Returns `None` if the attachment has ended.
+    #[cfg(feature = "node")]
+    pub(crate) fn begin_series(&mut self, key: AttachmentKey) -> Option<u64> {
+        let SeriesName(series) = SeriesName::of(self.replica.session(self.session_of(key)?)?.claim);
+        self.set_series(key, series);
+        Some(series)
+    }
+
+    /// Returns whether this node lacks the claim that has begun a series. It must then take no pushes of that series,
+    /// because their answers might not reach the client.
+    #[cfg(feature = "node")]
+    pub(crate) fn lacks_series(&self, session: SessionId, series: u64) -> bool {
+        // A stream can last until the number in its name has wrapped around.
+        let current = self.replica.session(session).map(|record| SeriesName::of(record.claim).0);
+        current != Some(series) && SeriesName(series).is_ahead_of(self.replica.known())
+    }
+
+    /// Returns whether a series has begun at a node that is now dead or cut off.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_series_cut_off(&self, series: u64) -> bool {
+        SeriesName(series).is_from_outside(self.peers.liveness.live().chain([self.id]))
     }
 
     /// Handles a post that a peer received and forwarded, because it considers this node the session's owner.

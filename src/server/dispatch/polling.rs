@@ -3,7 +3,7 @@
 //! A session's `Poller` keeps its state from one poll to the next. A *parting* is what the client's previous node
 //! reports: whether the client left with all that was sent (`Whole`), or had lost its connection (`Lost`).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Response, request::Parts};
@@ -11,8 +11,8 @@ use http::{Response, request::Parts};
 use super::{Answer, Server};
 use crate::{
     hub::{AccessPermit, Incident, connection::Transport},
-    id::TopicName,
-    proto::Parting,
+    id::{SessionId, TopicName},
+    proto::{Core, Parting},
     server::{
         Body, ClientVersion, ConnectionPermit, Greeting, Negotiation, Purpose, attaching,
         encoding::dialect::Dialect,
@@ -25,6 +25,9 @@ use crate::{
         request::local::is_kept_by_client,
     },
 };
+
+/// How long a poll from the other side of a partition is held, so that no client changes sides without a pause.
+const CROSSING_PAUSE: Duration = Duration::from_millis(250);
 
 impl Server {
     /// Answers a poll. Continues with the session's `Poller` if the client has received the last answer. Otherwise
@@ -85,6 +88,7 @@ impl Server {
         let greeting = Greeting::of_poll(negotiation, is_reconnect);
         let connection = connection_of(negotiation, parts);
         let session = poller.feed().session();
+        let left_series = negotiation.series.filter(|_| number.is_first()).map(|left| left.name);
         let poll = LongPoll::new(poller, number, connection, negotiation, greeting, may_batch);
         let mut response = match negotiation.purpose {
             Purpose::Connect(Transport::Jsonp) => {
@@ -93,7 +97,7 @@ impl Server {
             _ if negotiation.is_stock() => {
                 responses::long_running(responses::TEXT_PLAIN, Body::from(poll))
             }
-            _ if negotiation.postman => answer_series(poll).await?,
+            _ if negotiation.postman => self.answer_series(poll, session, left_series).await?,
             _ => self.answer_plain_poll(poll, negotiation).await?,
         };
         responses::set_session_header(&mut response, session);
@@ -139,7 +143,7 @@ impl Server {
         let wait_permit = self.connect_policy.parking.take(1);
         if wait_permit.is_none() {
             self.hub.warnings().note(Incident::Polls, "a plain poll", "answered at once");
-            poll.hurry();
+            poll.end_within(Duration::ZERO);
         }
         let has_etag = true;
         let (answer, token) = match (poll.answer(has_etag).await, &negotiation.position) {
@@ -162,17 +166,45 @@ impl Server {
         }
         Ok(response)
     }
-}
 
-/// Answers a poll of a postman client, in the event stream format.
-async fn answer_series(mut poll: LongPoll) -> Answer {
-    let has_etag = false;
-    let (answer, _) = poll.answer(has_etag).await.map_err(responses::ended)?;
-    Ok(if answer.is_empty() {
-        responses::nothing_new()
-    } else {
-        responses::text(responses::EVENTS, Body::from(answer))
-    })
+    /// Answers a poll of a postman client, in the event stream format. `left_series` is the series that the poll has
+    /// named, if it begins another one.
+    ///
+    /// If that series is cut off, the hello does not wait for a message. Until the client has it, the other side of a
+    /// partition takes the client's pushes, and keeps their answers.
+    async fn answer_series(
+        &self,
+        mut poll: LongPoll,
+        session: SessionId,
+        left_series: Option<u64>,
+    ) -> Answer {
+        let has_etag = false;
+        // Boxed, because each request has this future.
+        let has_crossed = async { Some(Box::pin(self.has_crossed(session, left_series?)).await) };
+        let answer = tokio::select! {
+            biased;
+            answer = poll.answer(has_etag) => answer,
+            Some(true) = has_crossed => {
+                poll.end_within(CROSSING_PAUSE);
+                poll.answer(has_etag).await
+            }
+        };
+        let (answer, _) = answer.map_err(responses::ended)?;
+        Ok(if answer.is_empty() {
+            responses::nothing_new()
+        } else {
+            responses::text(responses::EVENTS, Body::from(answer))
+        })
+    }
+
+    /// Waits until the node of `left_series` has given the session up, or is cut off. Returns true in the second case.
+    async fn has_crossed(&self, session: SessionId, left_series: u64) -> bool {
+        let is_cut_off = |core: &Core| core.is_series_cut_off(left_series);
+        let has_moved =
+            |core: &Core| !core.lacks_series(session, left_series) && !core.is_taking_over(session);
+        self.hub.until_reported(|core| has_moved(core) || is_cut_off(core)).await;
+        self.hub.read(is_cut_off)
+    }
 }
 
 /// Returns the request's connection, if the client is expected to reuse it.

@@ -228,6 +228,15 @@ pub(crate) fn post_again() -> Response<Body> {
     unavailable(sentence, HeaderValue::from_static("1"))
 }
 
+/// Returns the response to a post that another node must take. It closes its connection, because a balancer may
+/// choose a node only once for each connection.
+pub(crate) fn post_elsewhere() -> Response<Body> {
+    let sentence = "this node cannot reach the client's connection; it is safe to post again";
+    let mut response = unavailable(sentence, HeaderValue::from_static("1"));
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
+}
+
 /// Returns the error for a poll whose client has not received the last answer of its series.
 pub(crate) fn series_out_of_sync() -> Response<Body> {
     error(StatusCode::CONFLICT, "an answer of this series was lost; begin a new series")

@@ -213,9 +213,9 @@ impl LongPoll {
         Ok(())
     }
 
-    /// Answers the poll at once, even if there is nothing to send.
-    pub(in crate::server) fn hurry(&mut self) {
-        self.timer.set(clock::now());
+    /// Answers the poll within this time, even if there is nothing to send.
+    pub(in crate::server) fn end_within(&mut self, time: Duration) {
+        self.timer.set(self.timer.due().min(clock::now() + time));
     }
 
     /// Returns true if nothing follows the pieces that were returned so far.

@@ -449,7 +449,7 @@ impl Polls {
 /// in a new series of that node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Series {
-    /// 64 random bits, written as 16 hexadecimal digits.
+    /// 64 bits that name the claim with which the series began, written as 16 hexadecimal digits.
     pub(crate) name: u64,
     /// How many answers to polls the client has received.
     pub(crate) answers_received: u64,

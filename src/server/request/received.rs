@@ -25,7 +25,7 @@ use crate::{
         },
     },
     server::{
-        Body, Negotiation, NoRoom, Purpose, Reservation, UploadPool,
+        Body, Negotiation, NoRoom, Purpose, Reservation, UploadPool, attaching,
         http::{responses, responses::RETRY_AFTER_SECONDS},
         poll::poller::Series,
     },
@@ -198,6 +198,11 @@ pub(in crate::server) async fn answer_posts(
         application.admit_again(requester, (session, path, intent)).await
     }
     .inspect_err(|denial| hub.end_refused_subscription(session, denial))?;
+    if let Some(series) = negotiation.series.filter(|_| !post.pushes.is_empty())
+        && !attaching::try_catch_up_with_series(hub, session, series.name).await
+    {
+        return Err(responses::post_elsewhere());
+    }
     let (is_owner, has_same_claims) = hub.read(|core| {
         let record = core.replica().session(session);
         let user = record.and_then(|record| record.holder.principal.as_ref());
@@ -224,8 +229,11 @@ pub(in crate::server) async fn answer_posts(
     let skips_store = (needs_write || !duplicates.is_empty() || !refused.is_empty())
         && post.pushes.is_empty()
         && post.confirmed.is_none();
-    let mut lines =
-        if skips_store { Vec::new() } else { store(hub, &permit, post, body.len()).await? };
+    let mut lines = if skips_store {
+        Vec::new()
+    } else {
+        store(hub, &permit, post, negotiation.series, body.len()).await?
+    };
     lines.extend(refused);
     for (index, key) in duplicates {
         if index <= lines.len() {
@@ -290,18 +298,21 @@ async fn store(
     hub: &Hub,
     permit: &AccessPermit,
     post: Post,
+    series: Option<Series>,
     bytes: usize,
 ) -> Result<Vec<FromNode>, Response<Body>> {
     let (session, has_pushes) = (post.session, !post.pushes.is_empty());
     let is_owner = hub.read(|core| core.replica().owner(session) == Some(core.id()));
     let if_forwarded = STORED_TIMEOUT.min(FORWARDED_TIMEOUT + TIME_PER_BYTE * bytes as u32);
     let timeout = if is_owner { STORED_TIMEOUT } else { if_forwarded };
+    let is_cut_off = |series: Series| hub.read(|core| core.is_series_cut_off(series.name));
     match tokio::time::timeout(timeout, hub.post(permit, post)).await {
         Ok(proto::Posted::Stored(stored)) => Ok(stored.into_iter().map(FromNode::stored).collect()),
         Ok(_) if has_pushes && is_full(hub, session) => {
             let _ = tokio::time::timeout(ROOM_TIMEOUT, hub.until(|| !is_full(hub, session))).await;
             Ok(Vec::new())
         }
+        Ok(_) | Err(_) if series.is_some_and(is_cut_off) => Err(responses::post_elsewhere()),
         Ok(_) | Err(_) => Err(responses::post_again()),
     }
 }
