@@ -29,6 +29,7 @@ const TEST: &str = "channels::rights_once_outcome_and_share_hold_whatever_users_
 const CEILINGS: Ceilings = &[
     (Excuse::SessionLostInPartition, 3),
     (Excuse::SessionExpired, 7),
+    (Excuse::UnreachablePosition, 1),
     (Excuse::VersionReused, 10),
     (Excuse::HandledOnBothSides, 3),
 ];

@@ -386,8 +386,11 @@ impl Record {
         self.readings[index].older = Some(texts).filter(|_| self.readings[index].is_open);
     }
 
-    /// Histories keep everything, so each gap is false.
+    /// Histories keep everything, so a gap is false, unless the device's position may be from the other side of a partition.
     pub(super) fn gap(&mut self, device: usize, topic: &str) {
+        if self.faults.current().is_some_and(|fault| fault.kind == FaultKind::CutOff) {
+            return self.excuses.cover(Excuse::UnreachablePosition, device);
+        }
         self.check(false, &format!("once: device {device} gets a false gap in {topic}"));
     }
 }
