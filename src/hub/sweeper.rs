@@ -3,7 +3,7 @@
 use std::{task::Waker, time::Instant};
 
 use super::{EXPIRED, Hub, Incident, LockedState};
-use crate::proto::{AttachmentKey, Close, CloseCode, Core, Detachment, Missing};
+use crate::proto::{AttachmentKey, Close, CloseCode, Core, Detachment, DropCause, Missing};
 
 /// How many slices of long work the sweeper does before it lets other tasks run.
 const SLICES_AT_ONCE: usize = 32;
@@ -52,9 +52,27 @@ impl Hub {
                     }
                     for waker in self.change(LockedState::end_expired) { waker.wake(); }
                     self.warn_of_overdue_pushes();
+                    self.warn_of_overflow();
                 }
             }
         }
+    }
+
+    /// Warns if a full topic has dropped messages.
+    fn warn_of_overflow(&self) {
+        let Some((topic, cause)) = self.locked(|state| state.core.take_overflow()) else { return };
+        let limit = if cause == DropCause::TopicBytes {
+            "`Limits::topic_bytes`"
+        } else {
+            "`Limits::topic_messages`"
+        };
+        // The name of a private topic has the id of its session, which is a secret.
+        let name = if topic.private_session().is_some() {
+            "a session's own topic"
+        } else {
+            topic.as_str()
+        };
+        self.warnings().note(Incident::TopicOverflow, name, limit);
     }
 
     /// Warns if pushes have waited too long for another node.

@@ -197,6 +197,8 @@ incidents! {
     LicenseFile, "license_file": "cannot use the licence file, so the known licences stay in force: correct the file";
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
     PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
+    TopicOverflow, "topic_overflow": "a full topic has dropped messages, so readers that lacked them get a gap: publish \
+        more slowly, combine small messages, or raise the limit";
     TopicName, "topic_name": "no page hears this topic, because its name lacks the leading slash of the channel";
     UnservedTopic, "unserved_topic": "a backend has published to a path that no channel or route serves: compare it with \
         the patterns of the `App`";

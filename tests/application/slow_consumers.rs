@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{Client, Place, Received, TIMEOUT, serve, until, within};
+use crate::support::{Client, Log, Place, Received, TIMEOUT, limits, serve, until, within};
 use exosphere::{Close, Gap, Handler, Message, Node, Session, SessionId, SlowConsumers};
 use tokio::sync::mpsc;
 
@@ -126,4 +126,22 @@ async fn a_slow_consumer_stays_connected_under_the_gap_policy() {
     }
     assert!(received < MESSAGES, "some messages must be lost");
     assert!(world.node.statistics().unwrap().slow >= 1);
+}
+
+#[tokio::test]
+async fn a_burst_that_overflows_a_topic_raises_a_warning() {
+    let log = Log::default();
+    let _logging = tracing::subscriber::set_default(log.clone());
+    let place = Place::new("overflow");
+    let limits = limits(|limits| limits.topic_messages = 100);
+    let node = place.node().limits(limits).start().await.unwrap();
+    let topic = node.topic("/burst").unwrap();
+    let _reader = topic.subscribe(exosphere::StartAt::Now);
+    for _ in 0..101 {
+        topic.publish("line").await.unwrap();
+    }
+    until("the node warns", || log.has("topic_overflow")).await;
+    let warnings = node.cluster_report().await.warnings;
+    let warning = warnings.iter().find(|warning| warning.kind == "topic_overflow").unwrap();
+    assert!(warning.message.ends_with("(/burst: `Limits::topic_messages`)"), "{warning:?}");
 }

@@ -37,6 +37,14 @@ impl Core {
         if is_urgent { self.sweeps.soon(now) } else { self.sweeps.later(now) }
     }
 
+    /// Takes the last topic that has lost a message at one of its own limits since the previous call.
+    #[cfg(feature = "node")]
+    pub(crate) fn take_overflow(
+        &mut self,
+    ) -> Option<(crate::id::TopicName, crate::proto::DropCause)> {
+        self.replica.topics_mut().ledger.overflow.take()
+    }
+
     /// Claims the sessions of dead nodes that are assigned to this node. It claims some at once and the
     /// others soon, as there may be very many.
     pub(super) fn adopt_orphans(&mut self, now: Instant) {

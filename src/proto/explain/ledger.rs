@@ -57,6 +57,8 @@ pub(crate) struct Ledger {
     pub(crate) is_behind: bool,
     /// The endings of other nodes' messages while `is_behind` was true. They are part of `total`.
     ended_while_behind: Tally,
+    /// The last topic that has lost a message at one of its own limits, until the driver takes it for a warning.
+    pub(crate) overflow: Option<(TopicName, DropCause)>,
     /// The memory that all kept messages take together, in bytes.
     pub(crate) bytes: usize,
     lines: IdMap<LedgerLine>,
@@ -83,6 +85,7 @@ impl Ledger {
             total: Accounting::default(),
             is_behind: false,
             ended_while_behind: Tally::default(),
+            overflow: None,
             bytes: 0,
             lines: IdMap::new(),
             ended: VecDeque::new(),
@@ -141,6 +144,10 @@ impl Ledger {
         self.total.count(self.is_own(id), |tally| tally.end(how));
         if self.is_behind && !self.is_own(id) {
             self.ended_while_behind.end(how);
+        } else if let Ending::Dropped(cause @ (DropCause::TopicMessages | DropCause::TopicBytes)) =
+            how
+        {
+            self.overflow = Some((entry.topic().clone(), cause));
         }
         if how != Ending::Acknowledged {
             self.events.count_drop(entry.topic(), how);
