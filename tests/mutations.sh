@@ -205,9 +205,9 @@ mutate 'the sessions of the dead are left alone' core/sweep.rs \
 mutate 'what was known of retired origins is forgotten' replica/origins.rs \
   's/(        self\.applied\.forget\(origin\);)/$1\n        self.known.forget(origin);/'
 mutate 'a message is dropped without being counted' log/topic_log.rs \
-  's/self\.lose\(Ending::Dropped\(DropCause::TopicBytes\), ledger\)/if let Some(entry) = self.pop(ledger) { self.gone.lost.advance(entry.id.origin, entry.id.seq.next()); }/'
+  's/self\.lose\(Ending::Dropped\(DropCause::TopicBytes\), ledger\)/if let Some(entry) = self.take(0, ledger) { self.gone.lost.advance(entry.id.origin, entry.id.seq.next()); }/'
 mutate 'what expired is counted as acknowledged' log/topic_log.rs \
-  's/self\.lose\(Ending::Expired, ledger\)/self.lose(Ending::Acknowledged, ledger)/'
+  's/self\.lose_at\(0, Ending::Expired, ledger\)/self.lose_at(0, Ending::Acknowledged, ledger)/'
 mutate 'how a message ended is counted, but not remembered' log/topic_log.rs \
   's/ledger\.end\(&entry, how\);//'
 mutate 'a receipt is not told that its message is gone' core.rs \

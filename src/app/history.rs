@@ -12,7 +12,7 @@ use crate::proto::{
 };
 
 /// How many messages a last-value topic keeps. One is not enough, because the last ones may be withdrawn, or
-/// for some sessions only.
+/// leave out some sessions.
 const LAST_VALUES: usize = 4;
 
 /// The maximum number of messages in a page.

@@ -421,16 +421,22 @@ async fn a_removal_counts_although_the_guard_is_still_deciding() {
 }
 
 #[tokio::test]
-async fn a_history_leaves_out_a_message_that_no_answer_could_hold_and_says_so() {
+async fn a_history_has_messages_of_any_size() {
     let (place, banned) = (Place::new("channel-large"), Banned::default());
     let (node, addr) = start(&place, &banned).await;
-    for text in ["small", &"x".repeat(600_000), "last"] {
+    let texts = [&"y".repeat(1 << 20), "small", &"x".repeat(600_000), "last"];
+    say(&node, "/kept/2", texts[0]).await;
+    for text in texts {
         say(&node, "/kept/1", text).await;
     }
     let mut ana = connect(addr, "ana", false).await;
-    ana.subscribe("/kept/1").history(50).await.unwrap();
-    assert!(next(&mut ana).await.contains("more than 512 KiB"));
-    assert_eq!([next(&mut ana).await, next(&mut ana).await], ["/kept/1 small", "/kept/1 last"]);
+    let channel = ana.subscribe("/kept/1").history(50).await.unwrap();
+    for text in &texts[1..] {
+        assert!(next(&mut ana).await == format!("/kept/1 {text}"), "{} bytes", text.len());
+    }
+    assert_eq!(channel.history(None, 50).await.unwrap().messages[0].message.len(), 1 << 20);
+    ana.subscribe("/kept/2").history(50).await.unwrap();
+    assert!(next(&mut ana).await.ends_with(texts[0]));
 }
 
 #[tokio::test]

@@ -9,6 +9,8 @@ mod local;
 #[cfg(feature = "sim")]
 mod lost_access;
 #[cfg(feature = "sim")]
+mod private_events;
+#[cfg(feature = "sim")]
 mod second_runs;
 mod sign_in;
 #[cfg(feature = "sim")]
@@ -125,6 +127,24 @@ fn content_of(frame: &Value) -> Value {
 fn refusal(outcome: Result<Value, Value>) -> (String, bool) {
     let frame = outcome.unwrap_err();
     (frame["code"].as_str().unwrap_or("no code").to_owned(), frame["temporary"] == true)
+}
+
+/// The script takes the value of a reloaded page, or of a second subscriber, from a page of one message.
+#[tokio::test]
+async fn a_page_of_a_last_value_ends_with_the_value_and_before_later_private_events() {
+    let place = Place::new("live-value");
+    let whisper = async |caller: Caller| Ok(caller.emit(SAID, "private".to_owned()).await?);
+    let room = Channel::new(signed_in).on("say", say).on("whisper", whisper).last_value();
+    let (_node, addr) = start(&place, App::new().sign_in(by_query).channel("/room", room)).await;
+    let mut ana = Page::enter(addr, "ana", "/room").await;
+    ana.call("/room", "say", json!("public")).await.unwrap();
+    ana.event("/room").await;
+    ana.call("/room", "whisper", Value::Null).await.unwrap();
+    let private = ana.find(|frame| frame["topic"] == "/room").await;
+    let page = ana.request(json!({ "topic": "/room", "history": 1 })).await["history"].take();
+    let shown: Vec<_> = page["messages"].as_array().unwrap().iter().map(content_of).collect();
+    assert_eq!(shown, [json!(["said", "public"])]);
+    assert_eq!(page["next"], json!([private["id"]]));
 }
 
 #[tokio::test]

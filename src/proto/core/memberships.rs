@@ -105,14 +105,18 @@ impl Core {
         let rewind_to =
             from.clone().filter(|_| ending_membership.is_some() && choice.has(Choice::CHANNEL));
         self.make_room_for(topic, now)?;
-        let start = || self.replica.topics().start_of(topic, self.replica.applied());
+        let start = || self.replica.topics().start_of(session, topic, self.replica.applied());
+        let is_new_reader = unread.is_none() && from.is_none();
         let from = unread.or(from).unwrap_or_else(start);
         self.commit_join(session, topic, choice, Some(from), now)?;
-        if let Some(from) = rewind_to
-            && let Some(key) = self.replica.topics().find(topic)
+        if let Some(key) = self.replica.topics().find(topic)
             && let Some(attachment) = self.attachments.of_mut(session)
         {
-            attachment.rewind(key, from);
+            if let Some(from) = rewind_to {
+                attachment.rewind(key, from);
+            } else if is_new_reader {
+                attachment.ignore_earlier_losses(key, self.replica.topics().get(key).log.lost());
+            }
         }
         Ok(())
     }
@@ -135,7 +139,9 @@ impl Core {
         let mut gone = replica.topics().gone(topic).map(|gone| gone.passed()).unwrap_or_default();
         gone.meet(&member.acknowledged); // The log reports what was dropped unacknowledged.
         let mut to = replica.place_in(topic, from);
-        let has_missed = to.merge(&gone);
+        let removed = replica.topics().get(key).log.removed();
+        let has_missed = to.merge(&gone)
+            || removed.is_some_and(|removed| !to.includes(&removed.end_for(session)));
         self.attachments.of_mut(session)?.rewind(key, to.clone());
         has_missed.then(|| Gap { topic: topic.clone(), from: from.clone(), to })
     }

@@ -223,6 +223,19 @@ impl Entry {
         &self.to
     }
 
+    /// Returns whether the message is only for named sessions, or is the duplicate of such a message.
+    pub(crate) fn is_private(&self) -> bool {
+        !self.private_recipients().is_empty()
+    }
+
+    /// Returns the sessions of a [private](Self::is_private) message, and none for any other.
+    pub(in crate::proto) fn private_recipients(&self) -> &[SessionId] {
+        match self.original.as_deref().map_or(&self.to, |(to, _)| to) {
+            Recipients::Only(sessions) => sessions,
+            Recipients::Everyone | Recipients::Except(_) => &[],
+        }
+    }
+
     /// Returns the message itself.
     pub fn message(&self) -> &Message {
         &self.message

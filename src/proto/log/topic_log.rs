@@ -1,5 +1,6 @@
 //! The log of a topic: its messages, in the order in which this node received them, and their limits. What it keeps
-//! as history has [one order](order) on all nodes, and [outlives](past) the nodes that published it.
+//! as history has [one order](order) on all nodes, and [outlives](past) the nodes that published it. No
+//! [private] message displaces it.
 //!
 //! There is one log for each topic on each node, however many sessions read it. A reader keeps a cursor,
 //! which is a place in this node's order, and a [`Position`], which means the same on every node.
@@ -14,8 +15,10 @@
 //!    without it are notified of the gap.
 //! 4. Every message that was pushed is an entry, or was counted as ended once.
 
+mod cursors;
 mod order;
 mod past;
+mod private;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -35,7 +38,11 @@ use crate::{
         explain::ledger::Ledger,
     },
 };
+use cursors::Cursors;
 use order::Order;
+use private::PrivateShare;
+
+pub use cursors::Cursor;
 
 /// The outcome of taking a message back.
 #[derive(Debug)]
@@ -50,29 +57,13 @@ pub(in crate::proto) struct Withdrawal {
     pub(in crate::proto) is_news: bool,
 }
 
-/// A place in one node's order of a topic. It means nothing on other nodes.
-#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Cursor(u64);
-
-impl Cursor {
-    /// Returns the place that is `count` messages later.
-    pub(in crate::proto) fn plus(self, count: usize) -> Self {
-        Self(self.0 + count as u64)
-    }
-
-    /// Returns how many messages lie between `earlier` and this place. Zero if `earlier` is later.
-    pub(in crate::proto) fn since(self, earlier: Self) -> usize {
-        usize::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(usize::MAX)
-    }
-}
-
 /// The messages of one topic.
 #[derive(Debug)]
 pub struct TopicLog {
     entries: VecDeque<(Instant, Arc<Entry>)>,
-    /// The place of the oldest entry.
-    start: Cursor,
+    cursors: Cursors,
     bytes: usize,
+    private: PrivateShare,
     pub(in crate::proto) gone: DropPositions,
     /// Set when this node learns of sessions that lack messages which it already dropped as settled. Holds the position
     /// up to which the sessions miss messages, and the lowest position of these sessions.
@@ -99,8 +90,9 @@ impl TopicLog {
     pub(in crate::proto) fn new(limits: LogLimits, history: History, gone: DropPositions) -> Self {
         Self {
             entries: VecDeque::new(),
-            start: Cursor::default(),
+            cursors: Cursors::default(),
             bytes: 0,
+            private: PrivateShare::default(),
             gone,
             last_revocation: None,
             message_counts: Accounting::default(),
@@ -134,6 +126,7 @@ impl TopicLog {
         self.message_counts.count(is_own, |tally| tally.accepted += 1);
         self.own_entry_count += u64::from(is_own);
         self.bytes += entry.cost();
+        self.private.add(self.entries.len(), &entry);
         ledger.push(&entry);
         self.entries.push_back((now, entry));
         self.enforce_limits(ledger);
@@ -153,8 +146,9 @@ impl TopicLog {
         else {
             return false;
         };
-        let kept = self.entries.iter_mut().rev().find(|(_, entry)| entry.id == id);
-        let (_, entry) = kept.expect("`withdrawal` has found it");
+        let index = self.entries.iter().rposition(|(_, entry)| entry.id == id);
+        let index = index.expect("`withdrawal` has found it");
+        let (_, entry) = &mut self.entries[index];
         let has_key = entry.cause.as_ref().is_some_and(|cause| cause.published_key().is_some());
         if has_key && entry.to.are_none() && from != Recipients::Everyone {
             return false; // An emptied duplicate has no recipients, but is not withdrawn from all.
@@ -163,6 +157,8 @@ impl TopicLog {
             if to.are_none() { Message::binary(Bytes::new()) } else { entry.message.clone() };
         let narrowed = entry.with(to, message);
         self.bytes = self.bytes - entry.cost() + narrowed.cost();
+        self.private.subtract(index, entry);
+        self.private.add(index, &narrowed);
         ledger.replace(entry, &narrowed);
         *entry = Arc::new(narrowed);
         self.withdrawn.insert(id, from);
@@ -265,11 +261,18 @@ impl TopicLog {
     ) -> u64 {
         let mut released = 0;
         while self.bytes > bytes
-            && let Some((_, entry)) = self.entries.front()
+            && let private = self.first_to_yield()
+            && let Some((_, entry)) = self.entries.get(private.unwrap_or(0))
             && settled.is_none_or(|settled| settled.covers(entry.place()))
             && (entry.is_past || stable.covers(entry.id))
         {
-            self.drop_oldest_as_read(ledger);
+            match private {
+                Some(index) => {
+                    self.private.search_from = index;
+                    self.remove_private(index, |_| settled.is_some(), ledger);
+                }
+                None => self.drop_oldest_as_read(ledger),
+            }
             released += 1;
         }
         released
@@ -277,7 +280,7 @@ impl TopicLog {
 
     /// Drops the oldest message, because everybody has it.
     fn drop_oldest_as_read(&mut self, ledger: &mut Ledger) {
-        if let Some((id, Ending::Acknowledged)) = self.end_oldest(Ending::Acknowledged, ledger) {
+        if let Some((id, Ending::Acknowledged)) = self.drop_at(0, Ending::Acknowledged, ledger) {
             self.gone.settled.advance(id.origin, id.seq.next());
         }
     }
@@ -295,7 +298,7 @@ impl TopicLog {
         ledger: &mut Ledger,
     ) {
         let first_of_history = self.first_of_history();
-        while !self.is_oldest_in_history(now)
+        while !(self.is_public_within_history() && self.is_oldest_young(now))
             && let Some((_, entry)) = self.entries.front()
             && let Some(age) = self.waiting_time_of_oldest(now)
         {
@@ -305,13 +308,13 @@ impl TopicLog {
                 break; // An earlier message must go first, and is not sorted yet.
             }
             let is_settled = settled.is_none_or(|settled| settled.covers(entry.place()));
-            let may_go = age >= self.limits.floor.min(self.limits.unread_for) || self.is_crowded();
+            let may_go = self.may_drop_at(age);
             let is_overdue = age >= self.limits.unread_for;
             // A message that all its readers have is not lost, even if some node has not confirmed it.
             if is_settled && (entry.is_past || stable.covers(entry.id) || is_overdue) && may_go {
                 self.drop_oldest_as_read(ledger);
             } else if Threshold::MessageAge.is_crossed_if(is_overdue) {
-                self.lose(Ending::Expired, ledger);
+                self.lose_at(0, Ending::Expired, ledger);
             } else {
                 break;
             }
@@ -319,9 +322,9 @@ impl TopicLog {
         self.check();
     }
 
-    /// Returns the place of the oldest message.
+    /// Returns the place from which on the log has all messages.
     pub(in crate::proto) fn start(&self) -> Cursor {
-        self.start
+        self.cursors.complete_from()
     }
 
     /// Returns whether the oldest message may be dropped, if everybody has it.
@@ -351,9 +354,9 @@ impl TopicLog {
     pub fn is_backlogged(&self, now: Instant) -> bool {
         const STUCK_AFTER: Duration = Duration::from_secs(20);
         let (messages, bytes) = self.capacity();
-        let is_moving = self.entries.front().is_some_and(|(stored, _)| now < *stored + STUCK_AFTER);
-        is_moving
-            && (self.entries.len() > messages - messages / 4 || self.bytes > bytes - bytes / 4)
+        let next_to_go = || self.entries.get(self.first_to_yield().unwrap_or(0));
+        (self.entries.len() > messages - messages / 4 || self.bytes > bytes - bytes / 4)
+            && next_to_go().is_some_and(|(stored, _)| now < *stored + STUCK_AFTER)
     }
 
     /// Returns whether the newest message has just filled the log to seven eighths, by count or by bytes.
@@ -368,9 +371,16 @@ impl TopicLog {
             || (self.bytes - newest + 1..=self.bytes).contains(&nearly(bytes))
     }
 
-    /// Drops the oldest message, even if sessions lack it. It counts as lost, unless it was taken back.
+    /// Drops one message, even if sessions lack it: the oldest, unless a private one must go first.
     pub(in crate::proto) fn lose(&mut self, how: Ending, ledger: &mut Ledger) {
-        if let Some((id, ended)) = self.end_oldest(how, ledger)
+        let index = self.first_to_yield().unwrap_or(0);
+        self.private.search_from = self.private.search_from.max(index);
+        self.lose_at(index, how, ledger);
+    }
+
+    /// Drops the message at `index`. It counts as lost, unless it was taken back.
+    fn lose_at(&mut self, index: usize, how: Ending, ledger: &mut Ledger) {
+        if let Some((id, ended)) = self.drop_at(index, how, ledger)
             && ended == how
         {
             self.gone.lost.advance(id.origin, id.seq.next());
@@ -416,21 +426,26 @@ impl TopicLog {
         self.last_revocation = Some(Box::new((missed, earliest_start)));
     }
 
-    /// Returns the entry at `cursor`, or the oldest one if that is gone, and the cursor after it.
+    /// Returns the entry at `cursor`, or the next one if that is gone, and the cursor after it.
     pub fn read(&self, cursor: Cursor) -> Option<(&Arc<Entry>, Cursor)> {
-        let at = cursor.max(self.start);
-        self.entries.get(at.since(self.start)).map(|(_, entry)| (entry, at.plus(1)))
+        let index = self.cursors.index_of(cursor);
+        self.entries.get(index).map(|(_, entry)| (entry, self.cursors.at(index + 1)))
+    }
+
+    /// Returns the place of the first kept entry from `cursor` on, or else the end.
+    pub(in crate::proto) fn next_kept(&self, cursor: Cursor) -> Cursor {
+        self.cursors.at(self.cursors.index_of(cursor))
     }
 
     /// Returns the kept entries from `cursor` on, oldest first.
     pub(in crate::proto) fn after(&self, cursor: Cursor) -> impl Iterator<Item = &Arc<Entry>> {
-        let first = cursor.since(self.start).min(self.entries.len());
+        let first = self.cursors.index_of(cursor).min(self.entries.len());
         self.entries.range(first..).map(|(_, entry)| entry)
     }
 
     /// Returns the cursor after the newest entry.
     pub fn end(&self) -> Cursor {
-        self.start.plus(self.entries.len())
+        self.cursors.at(self.entries.len())
     }
 
     /// Returns all entries, oldest first.
@@ -545,34 +560,51 @@ impl TopicLog {
         self.history.messages > 0 && age >= self.history.kept_for
     }
 
-    /// Drops the oldest message, and counts it with the ending `how`, or as withdrawn if it was withdrawn from all
-    /// recipients. Returns the id under which positions list the message, and the ending that was counted. Returns
-    /// `None` if the log is empty.
-    fn end_oldest(&mut self, how: Ending, ledger: &mut Ledger) -> Option<(MessageId, Ending)> {
-        let entry = self.pop(ledger)?;
-        let was_withdrawn = self.withdrawn.remove(&entry.id).is_some() && entry.to.are_none();
+    /// [Ends](Self::end_at) the message at `index`, and records it as the last dropped one. Returns the id under which
+    /// positions list the message, and the ending that was counted.
+    fn drop_at(
+        &mut self,
+        index: usize,
+        how: Ending,
+        ledger: &mut Ledger,
+    ) -> Option<(MessageId, Ending)> {
+        let (entry, how) = self.end_at(index, how, ledger)?;
         self.gone.is_cut = true;
-        if !was_withdrawn {
+        if how != Ending::Dropped(DropCause::Withdrawn) {
             let time = if self.history.messages > 0 { entry.time } else { Time::NONE };
             self.gone.handle_dropped(entry.id, time);
         }
-        let how = if was_withdrawn { Ending::Dropped(DropCause::Withdrawn) } else { how };
-        let is_own = ledger.is_own(entry.id);
-        self.message_counts.count(is_own, |tally| tally.end(how));
-        self.own_entry_count -= u64::from(is_own);
-        ledger.end(&entry, how);
         let place = entry.place();
         ledger.discard(entry);
         Some((place, how))
     }
 
-    /// Removes the oldest entry, and updates the sizes and the order. The caller counts how the entry has ended.
-    fn pop(&mut self, ledger: &mut Ledger) -> Option<Arc<Entry>> {
-        let (_, entry) = self.entries.pop_front()?;
+    /// Takes the message at `index` out, if there is one. Counts it with the ending `how`, or as withdrawn if it was
+    /// withdrawn from all recipients. Returns it with the ending that was counted.
+    fn end_at(
+        &mut self,
+        index: usize,
+        how: Ending,
+        ledger: &mut Ledger,
+    ) -> Option<(Arc<Entry>, Ending)> {
+        let entry = self.take(index, ledger)?;
+        let was_withdrawn = self.withdrawn.remove(&entry.id).is_some() && entry.to.are_none();
+        let how = if was_withdrawn { Ending::Dropped(DropCause::Withdrawn) } else { how };
+        let is_own = ledger.is_own(entry.id);
+        self.message_counts.count(is_own, |tally| tally.end(how));
+        self.own_entry_count -= u64::from(is_own);
+        ledger.end(&entry, how);
+        Some((entry, how))
+    }
+
+    /// Takes an entry out, and updates the sizes and the order. The caller counts how the entry has ended.
+    fn take(&mut self, index: usize, ledger: &mut Ledger) -> Option<Arc<Entry>> {
+        let (_, entry) = self.entries.remove(index)?;
+        self.private.subtract(index, &entry);
         self.bytes -= entry.cost();
         ledger.pop(&entry);
         self.order.remove(&entry, self.entries.is_empty());
-        self.start.0 += 1;
+        self.cursors.remove(index);
         if self.entries.is_empty() {
             self.entries = VecDeque::new();
         }
@@ -623,7 +655,7 @@ impl Default for LogLimits {
 /// [`Builder::history`](crate::Builder::history). At a limit, the oldest message is dropped.
 ///
 /// A history can exceed its limits for a few seconds, or until every session has read the excess messages. A restart
-/// does not reset a message's age.
+/// does not reset a message's age. Messages for named sessions use only the room that the others leave.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[expect(
     clippy::exhaustive_structs,

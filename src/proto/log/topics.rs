@@ -170,10 +170,14 @@ impl Topics {
 
     /// Returns the position at which a new reader of a topic starts. That is the topic's end, given the operations that
     /// this node has `applied`. If the topic keeps its last value, the reader starts just before that message.
-    pub(in crate::proto) fn start_of(&self, topic: &TopicName, applied: &Position) -> Position {
+    pub(in crate::proto) fn start_of(
+        &self,
+        session: SessionId,
+        topic: &TopicName,
+        applied: &Position,
+    ) -> Position {
         let mut start = self.end_of(topic, applied);
-        let open = self.by_name(topic).filter(|_| self.has_last_value(topic));
-        if let Some(latest) = open.and_then(|topic| topic.log.last_value()) {
+        if let Some(latest) = self.by_name(topic).and_then(|topic| topic.log.last_value(session)) {
             start.retreat(latest);
         }
         start
@@ -307,6 +311,7 @@ impl Topics {
     ) {
         let (topic, ledger) = self.change(key);
         ledger.set_now(now);
+        topic.log.trim_private(&topic.members, stable, now, ledger);
         topic.log.trim(settled, stable, now, ledger);
     }
 
@@ -626,7 +631,10 @@ impl TopicState {
                 Arc::make_mut(here).merge(member);
                 here.until.is_some()
             }
-            None => self.members.get_or_insert_with(session, || Arc::new(member)).until.is_some(),
+            None => {
+                self.log.handle_late_recipient(session, &member.acknowledged);
+                self.members.get_or_insert_with(session, || Arc::new(member)).until.is_some()
+            }
         };
         if has_left {
             self.leaving.insert(session)

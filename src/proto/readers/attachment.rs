@@ -188,6 +188,7 @@ impl Attachment {
                     until: member.until.clone(),
                     has_client_position: false,
                     trusts_client_position: false,
+                    lost_before_join: None,
                     is_lent: false,
                     permission,
                 });
@@ -270,6 +271,15 @@ impl Attachment {
             reader.log = LogReader::new(position);
             reader.has_client_position = true;
             reader.trusts_client_position = true;
+        }
+    }
+
+    /// Lets a reader that has just joined `topic` pass the `lost` messages without a gap.
+    pub(in crate::proto) fn ignore_earlier_losses(&mut self, topic: TopicKey, lost: &Position) {
+        if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == topic)
+            && !reader.log.given.includes(lost)
+        {
+            reader.lost_before_join = Some(Box::new(lost.clone()));
         }
     }
 

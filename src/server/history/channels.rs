@@ -19,7 +19,7 @@ use crate::{
     server::attaching::has_reached,
 };
 
-/// How many bytes the pages of one answer may have.
+/// How many bytes the pages of one answer may have, besides one message that is larger than this.
 const PAGES_BYTES: usize = 512 << 10;
 
 /// Completes the answer to a client's request about channels, if it [has planned pages](Entry::has_pages): replaces
@@ -47,7 +47,7 @@ pub(in crate::server) fn fill_pages(
 
 /// Reads the page of history that `planned` describes, and returns the planned outcome with that page in it.
 /// `bytes_left` is the number of bytes that the answer still has room for, and is reduced by the page's size. A page
-/// that is too large for an empty answer is cut to its latest messages.
+/// that is too large for an empty answer is cut to its latest messages. Private ones yield to the others.
 ///
 /// After an error the client asks again: at once for `None`, which means that earlier pages have used up the room, and
 /// after a pause if the error has a text.
@@ -76,8 +76,16 @@ fn fill(
     let mut at_most = at_most.min(MAX_MESSAGES);
     let (page, frames) = loop {
         let page = page_for(hub, session, &topic, |_| before.clone(), at_most);
-        let page = page.ok_or_else(not_subscribed)?;
-        let frames = latest_frames(&page, *bytes_left);
+        let mut page = page.ok_or_else(not_subscribed)?;
+        let mut frames = latest_frames(&page, *bytes_left);
+        let left_out = &page.entries[..page.entries.len() - frames.len()];
+        if *bytes_left == PAGES_BYTES
+            && left_out.iter().any(|entry| !entry.is_private())
+            && page.entries.iter().any(|entry| entry.is_private())
+        {
+            page.entries.retain(|entry| !entry.is_private());
+            frames = latest_frames(&page, *bytes_left);
+        }
         if frames.len() == page.entries.len() {
             break (page, frames);
         }
@@ -85,15 +93,11 @@ fn fill(
             *bytes_left = 0; // Further pages wait for the next request, too.
             return Err(None);
         }
-        at_most = frames.len();
+        at_most = frames.len().min(at_most - 1);
     };
-    let bytes = frames.iter().flatten().map(String::len).sum();
-    *bytes_left -= bytes;
-    page_memory.push(reader.charge(hub, bytes));
-    if frames.contains(&None) {
-        outcome.refused = Some("the history leaves out a message of more than 512 KiB".to_owned());
-    }
-    let messages = frames.into_iter().rev().filter_map(|frame| RawValue::from_string(frame?).ok());
+    *bytes_left -= frames.iter().map(|frame| room_for(frame.len())).sum::<usize>();
+    page_memory.push(reader.charge(hub, frames.iter().map(String::len).sum()));
+    let messages = frames.into_iter().rev().filter_map(|frame| RawValue::from_string(frame).ok());
     let next = page.end.iter().map(|(origin, seq)| MessageId::new(origin, seq).to_string());
     outcome.history = Some(OlderPage {
         messages: messages.collect(),
@@ -105,20 +109,23 @@ fn fill(
     Ok(outcome)
 }
 
-/// Encodes the latest messages of a page, the latest first, as far as they fit into `room` bytes. A message larger than
-/// `PAGES_BYTES` can never be sent, so it appears as `None` and takes no room.
-fn latest_frames(page: &Page, mut room: usize) -> Vec<Option<String>> {
+/// Encodes the latest messages of a page, the latest first, as far as they fit into `room` bytes.
+fn latest_frames(page: &Page, mut room: usize) -> Vec<String> {
     let mut frames = Vec::new();
     for entry in page.entries.iter().rev() {
-        let bytes = entry.message().len();
-        if (room + 1..=PAGES_BYTES).contains(&bytes) {
-            break;
+        if room_for(entry.message().len()) > room {
+            break; // This saves the encoding.
         }
-        let frame = (bytes <= PAGES_BYTES).then(|| postman_frame(entry).encode());
-        let frame = frame.filter(|frame| frame.len() <= PAGES_BYTES);
-        let Some(rest) = room.checked_sub(frame.as_ref().map_or(0, String::len)) else { break };
+        let frame = postman_frame(entry).encode();
+        let Some(rest) = room.checked_sub(room_for(frame.len())) else { break };
         room = rest;
         frames.push(frame);
     }
     frames
+}
+
+/// Returns how much of an answer's room a frame takes. One that exceeds the whole room takes just over half of it, so
+/// that an answer holds one such frame, but never two.
+fn room_for(bytes: usize) -> usize {
+    if bytes > PAGES_BYTES { PAGES_BYTES / 2 + 1 } else { bytes }
 }

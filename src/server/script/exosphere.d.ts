@@ -398,7 +398,7 @@ export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out> exten
   readonly ready: Promise<void>;
   /**
    * Reads older messages. Each call returns the page before what this channel has so far, unless `before` says
-   * otherwise. A message larger than 512 KiB is skipped and reported to `onError`.
+   * otherwise.
    */
   history(options?: { limit?: number; before?: string }): Promise<ChannelHistory<In>>;
   /**

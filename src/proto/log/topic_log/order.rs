@@ -193,6 +193,7 @@ impl TopicLog {
         let is_read = |entry: &&Arc<Entry>| read.is_none_or(|read| read.covers(entry.place()));
         let count = self.iter().take_while(is_read).count();
         if self.order.may_be_unsorted {
+            self.private.search_from = 0;
             let entries = self.entries.make_contiguous();
             entries[..count].sort_by_key(|(_, entry)| entry.rank());
             self.order.may_be_unsorted = !entries.is_sorted_by_key(|(_, entry)| entry.rank());
@@ -211,7 +212,8 @@ impl TopicLog {
             bytes += entry.cost();
             bytes <= self.history.bytes
         };
-        let kept = self.sorted().into_iter().rev().take(self.history.messages).take_while(fits);
+        let public = self.sorted().into_iter().filter(|entry| !entry.is_private());
+        let kept = public.rev().take(self.history.messages).take_while(fits);
         kept.last().map(|entry| entry.rank())
     }
 
@@ -246,11 +248,14 @@ impl TopicLog {
         Box::new(shown.into_iter().rev().map(Entry::with_original_payload))
     }
 
-    /// Returns the id under which positions list the topic's latest message for all readers, or `None` if there is
-    /// none. If this node has emptied that message as a duplicate, returns the id of the copy that still has
-    /// recipients.
-    pub(in crate::proto) fn last_value(&self) -> Option<MessageId> {
-        self.latest_first().filter(|latest| latest.to.include_application()).find_map(|latest| {
+    /// Returns the id under which positions list the topic's latest value for `session`, or `None` if there is none.
+    /// If this node has emptied that message as a duplicate, returns the id of the copy that still has recipients.
+    pub(in crate::proto) fn last_value(&self, session: SessionId) -> Option<MessageId> {
+        if !self.has_last_value {
+            return None;
+        }
+        let is_value = |entry: &Arc<Entry>| !entry.is_private() && entry.to.include(session);
+        self.latest_first().filter(is_value).find_map(|latest| {
             let is_latest = |entry: &&Arc<Entry>| entry.id == latest.id && !entry.to.are_none();
             let is_duplicate =
                 |entry: &&Arc<Entry>| entry.cause == latest.cause && !entry.to.are_none();

@@ -180,6 +180,9 @@ impl TopicLog {
             reached = reached.max(self.gone.last.end_of(origin));
             self.gone.forget(origin);
             self.order.forget(origin);
+            if let Some(removed) = &mut self.private.removed {
+                removed.forget(origin);
+            }
         }
         reached
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use crate::{
-    id::SessionId,
+    id::{MessageId, SessionId},
     proto::{
         Cursor, Position, TopicKey, TopicLog, TopicState,
         readers::{
@@ -27,6 +27,8 @@ pub(super) struct Reader {
     pub(super) has_client_position: bool,
     /// True if the client's own position counts, even if the session has acknowledged more.
     pub(super) trusts_client_position: bool,
+    /// What the topic had lost when the session joined, if the reader begins before that, at a last value.
+    pub(super) lost_before_join: Option<Box<Position>>,
     /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
     pub(super) is_lent: bool,
     pub(super) permission: ReadPermission,
@@ -79,9 +81,10 @@ impl Reader {
         {
             return ReadOutcome { has_skipped };
         }
+        let mut value_before_loss = None;
         if !self.log.given.includes(topic.log.lost()) {
-            batch.is_late |= self.is_overtaken(topic);
-            batch.gaps.push(self.log.jump(&topic.name, |given| _ = given.merge(topic.log.lost())));
+            has_skipped = self.lost_before_join.is_some();
+            value_before_loss = self.pass_lost(session, topic, batch);
         }
         while left.has_room()
             && let Some(mut next) = self.log.peek(&topic.log)
@@ -108,6 +111,18 @@ impl Reader {
             } else {
                 has_skipped = true;
             }
+            if value_before_loss == Some(entry.place()) {
+                self.log.cursor = Cursor::default(); // Otherwise the reader would count as overtaken.
+                batch.more = true;
+                return ReadOutcome { has_skipped };
+            }
+        }
+        if let Some(removed) = topic.log.removed()
+            && self.until.is_none()
+            && topic.log.read(self.log.cursor).is_none()
+        {
+            self.log.cursor = topic.log.end();
+            has_skipped |= self.log.given.merge(&removed.end);
         }
         ReadOutcome { has_skipped }
     }
@@ -132,5 +147,34 @@ impl Reader {
             }
             relevance => relevance,
         }
+    }
+
+    /// Moves past the lost messages, and adds their gap to `batch`.
+    ///
+    /// A last value outlasts later private messages. The reader stops before such a value, which is returned, and
+    /// passes the rest in its next batch.
+    fn pass_lost(
+        &mut self,
+        session: SessionId,
+        topic: &TopicState,
+        batch: &mut Batch,
+    ) -> Option<MessageId> {
+        let mut lost = topic.log.lost().clone();
+        let value = topic.log.last_value(session).filter(|&value| {
+            self.until.is_none() && lost.covers(value) && !self.log.given.covers(value)
+        });
+        if let Some(value) = value {
+            lost.retreat(value);
+        }
+        if self.lost_before_join.as_ref().is_some_and(|earlier| earlier.includes(&lost)) {
+            self.log.given.merge(&lost);
+        } else if !self.log.given.includes(&lost) {
+            batch.is_late |= self.is_overtaken(topic);
+            batch.gaps.push(self.log.jump(&topic.name, |given| _ = given.merge(&lost)));
+        }
+        if value.is_none() {
+            self.lost_before_join = None;
+        }
+        value
     }
 }

@@ -29,6 +29,8 @@ struct RoundReader {
     log: LogReader,
     /// Where the round ends.
     end: Cursor,
+    /// What the topic had dropped when the subscription began. That causes no further gap.
+    dropped_before: Position,
 }
 
 /// One subscription.
@@ -184,12 +186,19 @@ impl Subscription {
         for (key, topic) in replica.topics().selected(&self.topics) {
             let mut given = from.clone();
             replica.translate(key, &mut given);
-            given.merge(&topic.log.gone.passed());
+            let dropped_before = topic.log.gone.passed();
+            given.merge(&dropped_before);
+            if *from == Position::new() && topic.log.history.messages > 0 {
+                // A history outlasts later private messages.
+                for entry in topic.log.iter() {
+                    given.retreat(entry.place());
+                }
+            }
             if let Selection::Topic(_) = self.topics {
                 self.given = given.clone();
             }
-            self.round
-                .insert(key, RoundReader { log: LogReader::new(given), end: topic.log.end() });
+            let log = LogReader::new(given);
+            self.round.insert(key, RoundReader { log, end: topic.log.end(), dropped_before });
         }
     }
 
@@ -287,7 +296,8 @@ impl Subscription {
                 let end = topic.log.end();
                 let given = self.given.clone();
                 self.round_end.advance(PAST, topic.log.past_end());
-                self.round.insert(key, RoundReader { log: LogReader { cursor, given }, end });
+                let log = LogReader { cursor, given };
+                self.round.insert(key, RoundReader { log, end, dropped_before: Position::new() });
             }
         }
     }
@@ -307,13 +317,16 @@ impl Subscription {
         // The subscription's position advances only in the round's last topic, once all others have been
         // read.
         let is_last = self.round.is_empty();
-        if topic.log.gone.lacks_after(&reader.log.given) {
+        if topic.log.gone.lacks_after(&reader.log.given)
+            && topic.log.gone.lacks_after(&reader.dropped_before)
+        {
             let gap = reader.log.jump(&topic.name, |given| topic.log.gone.skip_missing(given));
             if let Selection::Topic(_) = self.topics {
                 topic.log.gone.skip_missing(&mut self.given);
             }
             read.push(Reading::Gap { gap, position: self.given.clone() });
         }
+        reader.log.cursor = topic.log.next_kept(reader.log.cursor);
         while left.has_room()
             && reader.log.cursor < reader.end
             && let Some(mut next) = reader.log.peek(&topic.log)
