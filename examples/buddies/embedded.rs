@@ -248,7 +248,9 @@ impl Embedded {
         self.grown.notified().await;
     }
 
-    pub(crate) fn events(&self) -> Result<Vec<Event>, StoreError> {
+    pub(crate) fn events(&self, except: Vec<i64>) -> Result<Vec<Event>, StoreError> {
+        // This store commits its events in the order of their ids.
+        let first = except.into_iter().max().map_or(0, |last| last + 1);
         let oldest = || {
             let outbox = self.database.begin_read()?.open_table(OUTBOX)?;
             let event =
@@ -258,14 +260,13 @@ impl Embedded {
                         (key.to_owned(), topic.to_owned(), message.to_owned());
                     Event { id: id.value(), key, topic, message }
                 };
-            let events = outbox.iter()?.take(100).map(|it| it.map(event));
+            let events = outbox.range(first..)?.take(100).map(|it| it.map(event));
             Ok::<_, Error>(events.collect::<Result<Vec<_>, _>>()?)
         };
         Ok(oldest()?)
     }
 
-    pub(crate) async fn remove(&self, events: &[Event]) -> Result<(), StoreError> {
-        let ids: Vec<_> = events.iter().map(|event| event.id).collect();
+    pub(crate) async fn remove(&self, ids: Vec<i64>) -> Result<(), StoreError> {
         let remove = move |change: &WriteTransaction| {
             let mut outbox = change.open_table(OUTBOX)?;
             ids.iter().try_for_each(|id| outbox.remove(id).map(drop))?;

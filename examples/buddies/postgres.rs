@@ -208,20 +208,19 @@ impl Postgres {
 
     /// Numbers of a sequence can be committed out of order, so a row may appear behind a later one. That does
     /// no harm: this asks for all rows that are there, and not for those after the last one.
-    pub(crate) async fn events(&self) -> Result<Vec<Event>, StoreError> {
-        let oldest =
-            "SELECT id, key::text, topic, message FROM buddies.outbox ORDER BY id LIMIT 100";
+    pub(crate) async fn events(&self, except: Vec<i64>) -> Result<Vec<Event>, StoreError> {
+        let oldest = "SELECT id, key::text, topic, message FROM buddies.outbox
+            WHERE id NOT IN (SELECT unnest($1)) ORDER BY id LIMIT 100";
         let event = |row: &Row| Event {
             id: row.get(0),
             key: row.get(1),
             topic: row.get(2),
             message: row.get(3),
         };
-        Ok(self.run(oldest, &[]).await?.iter().map(event).collect())
+        Ok(self.run(oldest, &[&except]).await?.iter().map(event).collect())
     }
 
-    pub(crate) async fn remove(&self, events: &[Event]) -> Result<(), StoreError> {
-        let ids: Vec<_> = events.iter().map(|event| event.id).collect();
+    pub(crate) async fn remove(&self, ids: Vec<i64>) -> Result<(), StoreError> {
         self.run("DELETE FROM buddies.outbox WHERE id = ANY($1)", &[&ids]).await.map(drop)
     }
 }

@@ -1,16 +1,19 @@
 //! Publishes what is in the outbox, once, on one node of the cluster.
 
-use std::{error::Error, time::Duration};
+use std::{collections::HashMap, error::Error, time::Duration};
 
 use exosphere::{Node, PublishError, StartAt, Topic};
 use futures_util::FutureExt;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::store::{Event, Store};
 
 /// How often the publisher looks for events of which it was not told, and how long it waits after a failure.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// How long a published event stays in the outbox. In a partition each side has a publisher, and each must find it.
+const KEEP: Duration = Duration::from_secs(10);
 
 /// Publishes events whenever the cluster has chosen this node. Does not return.
 pub(crate) async fn publish(node: Node, store: Store) {
@@ -33,18 +36,25 @@ pub(crate) async fn publish(node: Node, store: Store) {
 }
 
 /// Publishes events until something fails. Then the events are still there, for this node or the next one.
+#[expect(clippy::disallowed_methods, reason = "an application reads the clock")]
 async fn take_turn(
     node: &Node,
     store: &Store,
     bell: &Topic,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     let mut rings = bell.subscribe(StartAt::Now);
+    let mut published = HashMap::<i64, Instant>::new();
     loop {
         while rings.next().now_or_never().flatten().is_some() {}
-        let events = store.events().await?;
+        let old = published.extract_if(|_, since| since.elapsed() > KEEP);
+        let old: Vec<_> = old.map(|(id, _)| id).collect();
+        if !old.is_empty() {
+            store.remove(old).await?;
+        }
+        let events = store.events(published.keys().copied().collect()).await?;
         if !events.is_empty() {
             publish_all(node, &events).await?;
-            store.remove(&events).await?;
+            published.extend(events.iter().map(|event| (event.id, Instant::now())));
         } else if let Ok(None) = timeout(LOOK_EVERY, rings.next()).await {
             return Err("the node has stopped".into());
         }

@@ -175,19 +175,19 @@ impl Store {
         }
     }
 
-    /// Returns the oldest events of the outbox.
-    pub(crate) async fn events(&self) -> Result<Vec<Event>, StoreError> {
+    /// Returns the oldest events of the outbox, except those with these ids.
+    pub(crate) async fn events(&self, except: Vec<i64>) -> Result<Vec<Event>, StoreError> {
         match self {
-            Self::Embedded(embedded) => embedded.events(),
-            Self::Postgres(postgres) => in_time(postgres.events()).await,
+            Self::Embedded(embedded) => embedded.events(except),
+            Self::Postgres(postgres) => in_time(postgres.events(except)).await,
         }
     }
 
     /// Removes events that are published.
-    pub(crate) async fn remove(&self, events: &[Event]) -> Result<(), StoreError> {
+    pub(crate) async fn remove(&self, ids: Vec<i64>) -> Result<(), StoreError> {
         match self {
-            Self::Embedded(embedded) => embedded.remove(events).await,
-            Self::Postgres(postgres) => in_time(postgres.remove(events)).await,
+            Self::Embedded(embedded) => embedded.remove(ids).await,
+            Self::Postgres(postgres) => in_time(postgres.remove(ids)).await,
         }
     }
 }

@@ -254,6 +254,35 @@ async fn the_outbox_outlives_a_frozen_publisher_behind_pgbouncer_with_tls() {
     talk.end(&database).await;
 }
 
+/// A node with another cluster name is like one that is cut off: it reaches the database, and no peer.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_publisher_that_is_cut_off_and_then_killed_takes_no_event_with_it() {
+    let database = Postgres::start().await;
+    let url = database.url();
+    let place = Place::new("cut-off");
+    let nodes = three(&place, &url, &[]).await;
+    let arguments = ["--http", "127.0.0.1:0", "--database", &url, "--cluster", "cut-off"];
+    let mut alone = Chat::start_program(program("buddies"), &place, &arguments).await;
+    let [ana, bob] = [sign_in(alone.http(), "ana").await, sign_in(nodes[0].http(), "bob").await];
+    let near = Window::open(&[alone.http()], &ana).await;
+    let far = Window::open(&[nodes[0].http()], &bob).await;
+    far.conversations().await;
+    for number in 1..=20 {
+        near.ask(json!({ "type": "say", "conversation": "#lobby", "text": "hello" })).await;
+        until("its own side hears", || near.told.lock().unwrap().has("#lobby", number)).await;
+    }
+    alone.kill().await;
+    until("the other side hears", || far.told.lock().unwrap().has("#lobby", 20)).await;
+    let database = database.answers().await;
+    let emptied = async {
+        while !database.query("SELECT id FROM buddies.outbox", &[]).await.unwrap().is_empty() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    support::within(WITHIN, "the outbox is emptied", emptied).await;
+}
+
 /// Ana and Bob talk in two conversations, through the first and the last of three nodes.
 struct Talk {
     windows: [Window; 4],

@@ -14,6 +14,7 @@ mod chat;
 mod contract;
 mod gate;
 mod grpc;
+mod outbox;
 mod postgres;
 mod pushes;
 mod released;
