@@ -12,7 +12,7 @@ import { nodeLink } from "./parts.js";
 const HELP = [
   [/^license_/, "licence", "Licence"],
   [/^(sessions|push_wait)$/, "sessions", "Sessions"],
-  [/^(topics|exclusive_names|state.*|publish.*)$/, "topics", "Topics"],
+  [/^(topics|topic_overflow|exclusive_names|state.*|publish.*)$/, "topics", "Topics"],
   [/^(overload|connections|polls|accept|head|events|control_.*)$/, "statistics", "Statistics"],
   [/^(host|token.*|tls_file|certificate.*)$/, "configuration", "Configuration"],
   [/^/, "nodes", "Nodes"],
