@@ -60,6 +60,7 @@ impl Core {
     /// The flight recorder, the sessions' diagnostic history, is told that it is complete only from now on.
     pub fn finish_loading(&mut self, now: Instant) {
         self.audiences.departures.handle_loaded(&self.replica, now + self.limits.presence_grace);
+        self.replica.topics_mut().ledger.overflow = None; // The node that wrote the store has warned.
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
         self.age_loaded_messages(now, |id| replay.age_of(id), now);
