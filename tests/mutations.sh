@@ -310,7 +310,7 @@ mutate 'what a push led to does not follow the push' core/push_scheduler.rs \
 mutate 'what a live node has is given up' replication/dependencies.rs \
   's/is_given_up\) && !is_coming/is_given_up) \&\& (true || is_coming)/' \
   a_dead_nodes_operation_is_awaited_while_a_linked_peer_has_it
-mutate 'what is said behind what was given up is believed' replication/dependencies.rs \
+mutate 'what is said behind what was given up is believed' replication/doubts.rs \
   's/if doubt\.handled\.len\(\) < MAX_DOUBTED =>/if doubt.handled.len() > MAX_DOUBTED =>/' \
   a_push_stays_unhandled_if_the_message_of_its_handler_was_lost
 mutate 'a node of which something is put off is forgotten' core/retirement.rs \

@@ -19,6 +19,7 @@
 
 mod delayed_confirmation;
 mod disk;
+mod doubts;
 mod exclusive;
 mod final_messages;
 mod fleeting;

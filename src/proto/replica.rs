@@ -37,6 +37,7 @@ pub(super) mod people;
 mod readers;
 mod restore;
 mod resuming;
+mod suspended;
 
 use std::{
     borrow::Cow,
@@ -53,6 +54,7 @@ use super::{
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
     pushing::{handled_keys::HandledKeys, outcomes::Outcomes, runner::Runner},
+    replication::doubts::Doubts,
     sessions::attributes::ENDED,
 };
 use crate::id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName};
@@ -161,6 +163,7 @@ pub struct Replica {
     early_messages: VecDeque<(SessionId, MessageId)>,
     /// Other operations on sessions that are not known yet.
     early_ops: VecDeque<(SessionId, MessageId, Op)>,
+    pub(super) doubts: Doubts,
     /// The deduplication keys of recently published messages.
     pub(super) keys: PublishedKeys,
     records: Records,
@@ -195,6 +198,7 @@ impl Replica {
             known_before_pause: Position::new(),
             early_messages: VecDeque::new(),
             early_ops: VecDeque::new(),
+            doubts: Doubts::default(),
             keys: PublishedKeys::default(),
             records: Records::default(),
             withdrawals: Withdrawals::default(),

@@ -4,6 +4,7 @@ pub(super) mod batching;
 pub(super) mod copies;
 pub(super) mod dependencies;
 pub(super) mod disk;
+pub(super) mod doubts;
 pub(super) mod journal;
 pub(super) mod peer;
 pub(super) mod peers;

@@ -43,6 +43,10 @@ impl Core {
                 is_next
             }
             Frame::Report(report) => self.try_load_report(&report, now),
+            Frame::Snapshot { part, .. } => {
+                self.load_doubt(&part, now);
+                true
+            }
             Frame::Tick(tick) => {
                 // A tick records that time has passed. The idempotency keys age by that time.
                 self.replica.keys.skip(tick.elapsed);
@@ -61,6 +65,7 @@ impl Core {
     pub fn finish_loading(&mut self, now: Instant) {
         self.audiences.departures.handle_loaded(&self.replica, now + self.limits.presence_grace);
         self.replica.topics_mut().ledger.overflow = None; // The node that wrote the store has warned.
+        self.check_doubts(now); // A crash may have cut off the record of a doubt's end.
         self.replica.keys.finish_loading(self.disk.uptime.downtime());
         let replay = self.disk.uptime.finish_loading(now);
         self.age_loaded_messages(now, |id| replay.age_of(id), now);

@@ -243,11 +243,6 @@ impl Core {
         self.peers.announce_needs(self.subscriptions.len() > self.exclusives.jobs());
     }
 
-    /// Returns the operations that were applied and have no effect for now.
-    pub fn doubted(&self) -> impl Iterator<Item = MessageId> {
-        self.dependencies.doubted()
-    }
-
     /// Returns when to poll [`Lane::Progress`] for `peer` again, if frames or a batch of operations wait.
     pub fn poll_reports(&self, peer: NodeId) -> Option<Instant> {
         self.peers.progress_due(peer, self.restoring.is_none())
@@ -393,13 +388,12 @@ impl Core {
         }
     }
 
-    /// Applies an operation if it is the next in the journal of its origin, and returns true if so. If `Dependencies`
+    /// Applies an operation if it is the next in the journal of its origin, and returns true if so. If this node
     /// has doubts about the operation, it counts as applied, but its effect is suspended until they are resolved. A
     /// claim of a session that is connected here is also recorded with that connection.
     pub(super) fn try_apply_next(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_next = id.seq == self.replica.applied().get(id.origin);
-        let op =
-            if is_next { self.dependencies.suspend_if_in_doubt(id, op, &self.replica) } else { op };
+        let op = if is_next { self.replica.doubts.suspend(id, op) } else { op };
         if is_next {
             self.set_now(now);
             self.take_final_messages(&op);
@@ -422,6 +416,7 @@ impl Core {
         encoded: Encoded,
         now: Instant,
     ) -> bool {
+        self.doubt_if_given_up(id, &op);
         let is_next = self.try_apply_next(id, op, now);
         if is_next {
             self.disk.record_time(PRECISION, &self.calendar, now);
@@ -438,7 +433,7 @@ impl Core {
     pub(super) fn handle_operations_applied(&mut self, origin: Option<NodeId>, now: Instant) {
         let is_urgent = origin.is_none();
         self.peers.confirm(is_urgent, now);
-        self.dependencies.check_doubts(&mut self.replica, now);
+        self.check_doubts(now);
         self.handle_changes(now);
         self.apply_unblocked_reports(origin, now);
         self.waits.handle_applied(&self.replica, now);

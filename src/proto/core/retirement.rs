@@ -207,9 +207,10 @@ impl Core {
         for &node in nodes {
             self.peers.forget(node);
             self.dependencies.forget(node);
+            self.replica.doubts.forget(node);
         }
         let sole_origin = None;
         self.apply_unblocked_reports(sole_origin, now); // Reports no longer wait for their operations.
-        self.dependencies.check_doubts(&mut self.replica, now);
+        self.check_doubts(now);
     }
 }

@@ -298,7 +298,7 @@ impl Core {
         self.give_up_waiting(now);
         self.waits.forget_promises(&self.peers, &self.replica);
         self.dependencies.pull_late(&mut self.peers, &self.replica, now);
-        self.dependencies.resolve_doubts_of_live_nodes(&mut self.replica, &self.peers, now);
+        self.resolve_doubts_of_live_nodes(now);
         for session in self.replica.closing_sessions() {
             self.continue_deferred_close(session, now);
         }
@@ -309,11 +309,12 @@ impl Core {
 
     /// Declares nodes dead that the failure detector has reported neither as alive nor as dead for too long. It checks
     /// the nodes that this node knows of indirectly: those that have made operations, own sessions, or are waited for
-    /// by a deferred operation.
+    /// by a deferred operation or a doubt.
     fn watch_strangers(&mut self, now: Instant) {
         let origins = self.replica.known().iter().map(|(origin, _)| origin);
         let owners = self.replica.owners();
-        let waited_for = self.dependencies.waited_for();
+        let missing = self.replica.doubts.missing().flat_map(|(_, missing)| missing.iter());
+        let waited_for = self.dependencies.waited_for().chain(missing.map(|(origin, _)| origin));
         let referenced_nodes = origins.chain(owners).chain(waited_for);
         let referenced_nodes =
             referenced_nodes.filter(|&node| !self.replica.is_retired(node)).collect();

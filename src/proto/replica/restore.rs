@@ -109,6 +109,10 @@ impl Replica {
                 self.finish_restore(restoring, now);
                 return true;
             };
+            if matches!(part, SnapshotPart::Record { .. }) {
+                self.merge_inbox(restoring, now); // The part may concern the last session's pushes.
+                self.merge_suspended(&part, &restoring.news, now);
+            }
             self.merge_part(restoring, part, now);
             merged += 1;
         }

@@ -1,8 +1,5 @@
 //! The order between journals. An [`Op::Follows`] says that the next operations of its node depend on an operation of
 //! another one. They are postponed until that is applied, or is given up.
-//!
-//! An operation is *in doubt* if it says that a push is handled, while this node has given up on an operation that its
-//! journal depends on. It is set aside, so that the push stays open.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,7 +9,7 @@ use std::{
 use super::{peer::Peer, peers::Peers};
 use crate::{
     id::{MessageId, NodeId, Seq},
-    proto::{Op, Position, Replica, Threshold, wire::Encoded},
+    proto::{Op, Replica, Threshold, wire::Encoded},
 };
 
 /// How long to wait for a dead node's operation that others depend on. After that, it counts as lost.
@@ -25,31 +22,6 @@ const PULL_AFTER: Duration = Duration::from_millis(500);
 /// further one is dropped, and its sender sends it again.
 const MAX_DEFERRED: usize = 4_096;
 
-/// The most operations of one node that can be in doubt. Further ones take effect at once.
-const MAX_DOUBTED: usize = 4_096;
-
-/// The operations of one node that are in doubt. They record that a handler has returned, but depend on an
-/// operation that this node gave up waiting for.
-///
-/// If a node dies before a handler has returned, the next owner's handler receives the push again. It does
-/// not publish again what the dead node had published. Instead, its node records that it
-/// [follows](Op::Follows) that message, and then that the handler has [returned](Op::Handled). If other nodes
-/// had to give up waiting for that message, it is lost, and the push would be lost with it. So after an
-/// operation that was given up, a handler's return does not count. The push stays open, and the handler of
-/// the session's owner receives it again. Clients remove what is published twice by its cause.
-///
-/// The missing operation may still come, from a node that was out of reach. Then everything after it counts.
-/// Everything also counts if the node in doubt turns out to be alive and to lack the missing operation
-/// itself. Such a node only passed on a dependency that it had received from another node, and its handlers did not
-/// rely on an operation that it never had.
-#[derive(Debug, Default)]
-struct DoubtedOperations {
-    /// The operations that the doubted node depends on and that this node gave up waiting for.
-    missing: Position,
-    /// The doubted node's `Handled` operations since then.
-    handled: Vec<(MessageId, Op)>,
-}
-
 /// The operations of one origin that wait, in their order, and since when.
 pub(crate) type DeferredOperations = VecDeque<(MessageId, Op, Encoded, Instant)>;
 
@@ -59,7 +31,6 @@ pub(crate) struct Dependencies {
     /// For each origin, the latest dependency that this node's journal has recorded.
     recorded_dependencies: BTreeMap<NodeId, Seq>,
     deferred: BTreeMap<NodeId, DeferredOperations>,
-    doubts: BTreeMap<NodeId, DoubtedOperations>,
 }
 
 impl Dependencies {
@@ -175,75 +146,6 @@ impl Dependencies {
     pub(crate) fn forget(&mut self, origin: NodeId) {
         self.recorded_dependencies.remove(&origin);
         self.deferred.remove(&origin);
-        for doubt in self.doubts.values_mut() {
-            doubt.missing.forget(origin);
-        }
-    }
-
-    /// Returns the ids of the operations in doubt. They count as applied, but their effect is suspended.
-    pub(crate) fn doubted(&self) -> impl Iterator<Item = MessageId> {
-        self.doubts.values().flat_map(|doubt| doubt.handled.iter().map(|&(id, _)| id))
-    }
-
-    /// Returns the operation to apply in place of `op`, the next one of its origin. That is `op` itself, unless it is
-    /// [in doubt](DoubtedOperations). Then `op` is set aside, and the result is [`Op::Unknown`].
-    ///
-    /// A `Handled` operation is in doubt if its node's journal depends on an operation that this node gave up waiting
-    /// for. The handler's messages may then be lost, so the push must stay open.
-    pub(crate) fn suspend_if_in_doubt(&mut self, id: MessageId, op: Op, replica: &Replica) -> Op {
-        if let Op::Follows { after } = op {
-            let mut followed = Position::new();
-            followed.advance(after.origin, after.seq.next());
-            if !replica.knows(&followed) {
-                self.doubts.entry(id.origin).or_default().missing.merge(&followed);
-            }
-        }
-        match (op, self.doubts.get_mut(&id.origin)) {
-            (op @ Op::Handled { .. }, Some(doubt)) if doubt.handled.len() < MAX_DOUBTED => {
-                doubt.handled.push((id, op));
-                Op::Unknown
-            }
-            (op, _) => op,
-        }
-    }
-
-    /// Applies the operations in doubt whose missing dependencies have arrived after all, or will never arrive and have
-    /// been forgotten. In the latter case, the owners of the sessions have called their handlers again by then.
-    pub(crate) fn check_doubts(&mut self, replica: &mut Replica, now: Instant) {
-        self.end_doubts(|_, doubt, replica| replica.knows(&doubt.missing), replica, now);
-    }
-
-    /// Applies the suspended operations of live nodes that also lack the operations which this node gave up
-    /// waiting for.
-    pub(crate) fn resolve_doubts_of_live_nodes(
-        &mut self,
-        replica: &mut Replica,
-        peers: &Peers,
-        now: Instant,
-    ) {
-        let lacks = |node, doubt: &DoubtedOperations, _: &Replica| {
-            let peer = peers.get(node).filter(|peer| peer.linked && peers.liveness.is_live(node));
-            let mut missing = doubt.missing.iter();
-            peer.is_some_and(|peer| missing.all(|(origin, next)| peer.have.get(origin) < next))
-        };
-        self.end_doubts(lacks, replica, now);
-    }
-
-    /// Applies the suspended operations of each node for which `is_over` returns true.
-    fn end_doubts(
-        &mut self,
-        is_over: impl Fn(NodeId, &DoubtedOperations, &Replica) -> bool,
-        replica: &mut Replica,
-        now: Instant,
-    ) {
-        if self.doubts.is_empty() {
-            return;
-        }
-        let over: Vec<_> =
-            self.doubts.extract_if(.., |&node, doubt| is_over(node, doubt, replica)).collect();
-        for (id, op) in over.into_iter().flat_map(|(_, doubt)| doubt.handled) {
-            replica.fold(id, op, now);
-        }
     }
 }
 

@@ -117,7 +117,7 @@ impl Disk {
         self.recorder.as_ref().is_some_and(|recorder| recorder.durable().count >= recorded)
     }
 
-    /// Queues an applied operation for the disk.
+    /// Queues an applied operation, or the change of a doubt, for the disk.
     pub(crate) fn record(&mut self, op: &Encoded) {
         if let Some(recorder) = &mut self.recorder {
             recorder.push(op.clone());

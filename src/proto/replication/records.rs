@@ -30,9 +30,6 @@ pub(in crate::proto) const DISMISSAL: &str = "dismissal ";
 /// The name prefix of the tombstones for topics whose clients were asked to connect again.
 pub(in crate::proto) const RESUMED: &str = "resumed ";
 
-/// The number of the unnamed record in which a snapshot carries [`Records::forgotten_decisions`].
-const FORGOTTEN: u64 = 1;
-
 /// A record, which may have been removed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[expect(clippy::exhaustive_structs, reason = "any values are right")]
@@ -269,22 +266,50 @@ impl Records {
     }
 
     /// Returns the snapshot part with the position up to which this node has forgotten the records of dismissals and
-    /// resumptions. Returns `None` if it has forgotten none. The part is a record with an empty name, the marker number
-    /// `FORGOTTEN` and dummy values, so that earlier versions ignore it.
+    /// resumptions. Returns `None` if it has forgotten none.
     pub(in crate::proto) fn forgotten_part(&self) -> Option<SnapshotPart> {
-        (self.forgotten_decisions != Position::new()).then(|| SnapshotPart::Record {
-            name: "".into(),
-            number: FORGOTTEN,
-            by: MessageId::new(NodeId::from_bits(0), Seq::FIRST),
-            age: Duration::ZERO,
-            value: Some(self.forgotten_decisions.token().into()),
-        })
+        (self.forgotten_decisions != Position::new())
+            .then(|| Marker::Forgotten.part(self.forgotten_decisions.token().into()))
     }
 
     /// Reads the record of a [`forgotten_part`](Self::forgotten_part). Returns `None` for any other.
     pub(in crate::proto) fn read_forgotten(name: &str, record: &Record) -> Option<Position> {
-        let value = record.value.as_ref().filter(|_| name.is_empty() && record.number == FORGOTTEN);
+        let value = record
+            .value
+            .as_ref()
+            .filter(|_| name.is_empty() && record.number == Marker::Forgotten as u64);
         Position::parse_token(str::from_utf8(value?).ok()?).ok()
+    }
+}
+
+/// What a snapshot carries in a record without a name, by that record's number. Earlier versions ignore such records.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::proto) enum Marker {
+    /// The lists of origins. It is the last record, and shows that the records are complete.
+    Origins = 0,
+    /// [`Records::forgotten_decisions`].
+    Forgotten = 1,
+    /// A [`Doubt`](super::doubts::Doubt).
+    Doubt = 2,
+    /// The frame of an operation that waits for its session.
+    EarlyOperation = 3,
+}
+
+impl Marker {
+    pub(in crate::proto) fn part(self, value: Bytes) -> SnapshotPart {
+        SnapshotPart::Record {
+            name: "".into(),
+            number: self as u64,
+            by: MessageId::new(NodeId::from_bits(0), Seq::FIRST),
+            age: Duration::ZERO,
+            value: Some(value),
+        }
+    }
+
+    /// Returns the value of a part, if the part is this marker.
+    pub(in crate::proto) fn value_in(self, part: &SnapshotPart) -> Option<&Bytes> {
+        let SnapshotPart::Record { name, number, value, .. } = part else { return None };
+        value.as_ref().filter(|_| name.is_empty() && *number == self as u64)
     }
 }
 

@@ -5,6 +5,7 @@
 //!
 //! - every session of every owner: a session that is missing in it has ended;
 //! - the sessions that were closed recently;
+//! - the operations that count as applied, but have had no effect yet;
 //! - the kept messages of every origin that the receiver lacks;
 //! - which messages topics have lost, which were withdrawn, and which topics are closed.
 //!
@@ -30,8 +31,9 @@ use std::{
     vec,
 };
 
+use super::records::Marker;
 use crate::{
-    id::{MessageId, NodeId, Seq, SessionId, TopicName},
+    id::{SessionId, TopicName},
     proto::{
         Entry, Membership, Position, Replica, Threshold,
         replica::KnownSession,
@@ -246,15 +248,7 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
         age: now.map_or(Duration::ZERO, |now| now.saturating_duration_since(record.since)),
         value: record.value.clone(),
     });
-    // This unnamed marker shows that the list of records is complete. Earlier versions send no records.
-    // Its value lists the origins.
-    let mark = SnapshotPart::Record {
-        name: "".into(),
-        number: 0,
-        by: MessageId::new(NodeId::from_bits(0), Seq::FIRST),
-        age: Duration::ZERO,
-        value: Some(replica.encode_origins()),
-    };
+    let mark = Marker::Origins.part(replica.encode_origins());
     let end = SnapshotPart::End { view: replica.known().clone() };
     lost.chain(passed)
         .chain(last)
@@ -263,6 +257,7 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
         .chain(key_parts(replica, now))
         .chain(records)
         .chain(replica.records().forgotten_part())
+        .chain(replica.suspended_parts())
         .chain([mark, end])
         .collect()
 }
@@ -356,7 +351,10 @@ impl IncomingSnapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::Recipients;
+    use crate::{
+        id::{MessageId, NodeId, Seq},
+        proto::Recipients,
+    };
 
     #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
     fn start() -> Instant {

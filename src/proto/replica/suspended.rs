@@ -1,0 +1,57 @@
+//! Operations that count as applied, but have had no effect yet: they are in doubt, or wait for their sessions.
+//!
+//! A snapshot's position covers them, so no journal brings them again. The snapshot itself must carry them.
+
+use std::time::Instant;
+
+use super::Replica;
+use crate::{
+    id::NodeId,
+    proto::{
+        Op, Position,
+        replication::{doubts::Doubt, records::Marker},
+        wire::{Encoded, Frame, SnapshotPart},
+    },
+};
+
+impl Replica {
+    /// Ends the doubt about the journal of `node`, and applies the operations that were set aside.
+    pub(in crate::proto) fn end_doubt(&mut self, node: NodeId, now: Instant) {
+        let doubt = self.doubts.end(node);
+        for (id, op) in doubt.operations(node) {
+            self.fold(id, op, now);
+        }
+    }
+
+    /// Returns the suspended operations as parts of a snapshot.
+    pub(in crate::proto) fn suspended_parts(&self) -> impl Iterator<Item = SnapshotPart> {
+        // A push follows a claim in its own journal. So its session is not late, but has ended.
+        let is_push = |op: &Op| matches!(op, Op::Accepted { .. } | Op::AcceptedWith { .. });
+        let early = self.early_ops.iter().filter(move |(.., op)| !is_push(op));
+        let early = early.map(|(_, id, op)| Encoded::op(*id, op).to_bytes());
+        early.map(|frame| Marker::EarlyOperation.part(frame)).chain(self.doubts.parts())
+    }
+
+    /// Takes over the suspended operations of a snapshot's part, if it has any that are new here. `news` covers the
+    /// operations that the snapshot replaces.
+    pub(super) fn merge_suspended(&mut self, part: &SnapshotPart, news: &Position, now: Instant) {
+        if let Some(frame) = Marker::EarlyOperation.value_in(part)
+            && let Ok(Frame::Operation { id, op, .. }) = Frame::decode(frame)
+            && op.concerned().is_some()
+            && news.covers(id)
+            && !self.known.covers(id)
+        {
+            self.fold(id, op, now);
+        }
+        let Some((node, doubt)) = Doubt::read(part) else { return };
+        let first_new = self.known.get(node);
+        // The doubt about a retired node is not passed on, so that restarts cannot prolong it for ever.
+        if news.get(node) > first_new {
+            self.doubts.raise(node, &doubt.missing);
+        }
+        for (id, op) in doubt.operations(node).filter(|(id, _)| id.seq >= first_new) {
+            let op = self.doubts.suspend(id, op);
+            self.fold(id, op, now);
+        }
+    }
+}

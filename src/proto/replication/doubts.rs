@@ -1,0 +1,110 @@
+//! [`Doubts`]: the reports of handled pushes that this node does not believe yet.
+//!
+//! If a node dies before a handler has returned, the next owner's handler receives the push again. It does not publish
+//! again what the dead node had published. Instead, its node records that it [follows](Op::Follows) that message, and
+//! then that the handler has [returned](Op::Handled). If this node has given up waiting for that message, the message may
+//! be lost. So the later `Handled` operations of that journal are *in doubt*: they count as applied, but are set aside.
+//! Their pushes stay open, and run again if their sessions come here.
+//!
+//! A doubt ends if the missing operations arrive after all, or their nodes are forgotten. It also ends if the doubted node
+//! is alive and lacks them too. That node only passed on a dependency, so its handlers did not rely on it.
+//!
+//! The journals alone do not show when a doubt began or ended. So a store records both, and snapshots carry the doubts.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::records::Marker;
+use crate::{
+    id::{MessageId, NodeId, PushKey, Seq, SessionId},
+    proto::{Op, Position, wire::SnapshotPart},
+};
+
+/// The most operations of one node that can be in doubt. Further ones take effect at once.
+const MAX_DOUBTED: usize = 4_096;
+
+/// The doubt about each node's journal.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct Doubts(BTreeMap<NodeId, Doubt>);
+
+impl Doubts {
+    /// Doubts the next operations of `node`, which follow those in `missing`.
+    pub(in crate::proto) fn raise(&mut self, node: NodeId, missing: &Position) {
+        self.0.entry(node).or_default().missing.merge(missing);
+    }
+
+    /// Returns the operation to apply in place of `op`: [`Op::Unknown`] if `op` is set aside, or else `op` itself.
+    pub(in crate::proto) fn suspend(&mut self, id: MessageId, op: Op) -> Op {
+        match (op, self.0.get_mut(&id.origin)) {
+            (Op::Handled { session, key }, Some(doubt)) if doubt.handled.len() < MAX_DOUBTED => {
+                doubt.handled.push((id.seq, session, key));
+                Op::Unknown
+            }
+            (op, _) => op,
+        }
+    }
+
+    /// Ends the doubt about `node`, and returns it.
+    pub(in crate::proto) fn end(&mut self, node: NodeId) -> Doubt {
+        self.0.remove(&node).unwrap_or_default()
+    }
+
+    /// Stops missing the operations of an origin that is dead and forgotten.
+    pub(in crate::proto) fn forget(&mut self, origin: NodeId) {
+        for doubt in self.0.values_mut() {
+            doubt.missing.forget(origin);
+        }
+    }
+
+    /// Returns each doubted node, and the operations that this node has given up on.
+    pub(in crate::proto) fn missing(&self) -> impl Iterator<Item = (NodeId, &Position)> {
+        self.0.iter().map(|(&node, doubt)| (node, &doubt.missing))
+    }
+
+    /// Returns the operations that are set aside.
+    pub(in crate::proto) fn suspended(&self) -> impl Iterator<Item = MessageId> {
+        self.0.iter().flat_map(|(&node, doubt)| doubt.operations(node).map(|(id, _)| id))
+    }
+
+    /// Returns the doubts as parts of a snapshot.
+    pub(in crate::proto) fn parts(&self) -> impl Iterator<Item = SnapshotPart> {
+        self.0.iter().map(|(&node, doubt)| doubt.part(node))
+    }
+}
+
+/// The doubt about one node's journal. Among the records of a store, one that misses nothing marks its end.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(in crate::proto) struct Doubt {
+    /// The operations that the journal depends on, and that this node gave up waiting for.
+    pub(in crate::proto) missing: Position,
+    /// The journal's `Handled` operations since then.
+    handled: Vec<(Seq, SessionId, PushKey)>,
+}
+
+impl Doubt {
+    pub(in crate::proto) fn new(missing: Position) -> Self {
+        Self { missing, handled: Vec::new() }
+    }
+
+    /// Reads a [`part`](Self::part). Returns `None` for any other.
+    pub(in crate::proto) fn read(part: &SnapshotPart) -> Option<(NodeId, Self)> {
+        rmp_serde::from_slice(Marker::Doubt.value_in(part)?).ok()
+    }
+
+    /// Returns this doubt about `node` as a part of a snapshot.
+    pub(in crate::proto) fn part(&self, node: NodeId) -> SnapshotPart {
+        let value = rmp_serde::to_vec(&(node, self)).expect("writing to memory does not fail");
+        Marker::Doubt.part(value.into())
+    }
+
+    /// Returns the operations of `node` that are set aside.
+    pub(in crate::proto) fn operations(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (MessageId, Op)> {
+        self.handled.iter().cloned().map(move |(seq, session, key)| {
+            (MessageId::new(node, seq), Op::Handled { session, key })
+        })
+    }
+}
