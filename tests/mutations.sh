@@ -255,7 +255,7 @@ mutate 'the handler is told again after each takeover' pushing/inbox.rs \
   's/push\.runner = Some\(runner\);//' \
   a_node_that_has_a_session_again_continues_with_the_first_open_push
 mutate 'a push is accepted as often as it comes' pushing/inbox.rs \
-  's/if self\.has\(key, now\) \{\n\s+return false;/if self.has(key, now) \&\& false {\n            return false;/; s/self\.runs\.get\(run_id\)\.is_some_and\(\|run\| run\.has\(\*number\)\)/{ let _ = number; self.runs.get(run_id).is_none() \&\& false }/'
+  's/if self\.has\(key, now\) \{\n\s+return false;/if self.has(key, now) \&\& false {\n            return false;/; s/self\.run\(\*run_id\)\.is_some_and\(\|run\| run\.has\(\*number\)\)/{ let _ = number; self.run(*run_id).is_none() \&\& false }/'
 mutate 'a message with a known key is published again' replica/apply.rs \
   's/Some\(key\) => self\.keys\.get\(topic, key, now\),/Some(key) => self.keys.get(topic, key, now).filter(|_| false),/'
 mutate 'both messages with one key are delivered' replica.rs \

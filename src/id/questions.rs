@@ -13,6 +13,8 @@
 //! number in the id is the attempt, because a handler that fails gets the event again. The session records a
 //! failed attempt under the key `failed:` and the id, and also under `retry:` if the failure is temporary.
 
+use std::sync::Arc;
+
 use super::{Cause, PushKey, SessionId, TopicName, push_key::counted};
 
 const ASK: &str = "ask:";
@@ -26,7 +28,12 @@ const REFUSAL: &str = "refusal:";
 impl PushKey {
     /// Returns the key of a client's question. `run_id` and `number` must name no other question of its session.
     pub(crate) fn question(run_id: u64, number: u64) -> Self {
-        Self::Named(format!("{ASK}{run_id:016x}.{number}").into())
+        Self::Named(Self::question_name(run_id, number))
+    }
+
+    /// Returns the text of the key of a client's [question](Self::question).
+    pub(crate) fn question_name(run_id: u64, number: u64) -> Arc<str> {
+        format!("{ASK}{run_id:016x}.{number}").into()
     }
 
     /// Returns whether this is the key of a node's news for its client: the answer to a question with run id 0, which
@@ -50,11 +57,19 @@ impl PushKey {
     /// Returns whether this is a counted key or that of a question, with a run id that its client has drawn at random.
     /// A small run id is a constant or a counter, which another run of the client would use again.
     pub(crate) fn is_random(&self) -> bool {
-        let counted = match self {
-            Self::Counted { .. } => Some(self.clone()),
-            Self::Named(name) => name.strip_prefix(ASK).and_then(counted),
-        };
-        matches!(counted, Some(Self::Counted { epoch: run_id, .. }) if run_id > u64::from(u32::MAX))
+        match self {
+            Self::Counted { epoch: run_id, .. } => *run_id > u64::from(u32::MAX),
+            Self::Named(_) => self.as_random_question().is_some(),
+        }
+    }
+
+    /// Returns the run id and the number of a client's question, if that run id [is random](Self::is_random).
+    pub(crate) fn as_random_question(&self) -> Option<(u64, u64)> {
+        let Self::Named(name) = self else { return None };
+        match name.strip_prefix(ASK).and_then(counted).filter(Self::is_random)? {
+            Self::Counted { epoch: run_id, number } => Some((run_id, number)),
+            Self::Named(_) => None,
+        }
     }
 
     /// Returns the key of an event that a client of Socket.IO may send again. `id` names the event within the session,

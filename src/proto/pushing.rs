@@ -1,5 +1,6 @@
 //! What clients send: pushes and posts, and how safely they must be stored before they are acknowledged.
 
+pub(super) mod call_keys;
 pub(super) mod confirmation_batching;
 pub(super) mod durability;
 pub(super) mod facts;

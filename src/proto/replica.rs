@@ -522,7 +522,10 @@ impl Replica {
             Some(inbox) => inbox.has(key, now),
             None => self.tombstones.get(&id).is_some_and(|closed| closed.handled.has(key)),
         };
-        let sender = |id| Some(&self.session_or_closed(id)?.holder.principal);
+        let sender = |id| match self.session(id) {
+            Some(record) => Some(&record.holder.principal),
+            None => Some(&self.tombstones.get(&id)?.handled.sender.as_ref()?.principal),
+        };
         sender(session) == sender(earlier) && has(earlier) && !has(session)
     }
 

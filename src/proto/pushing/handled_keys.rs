@@ -9,7 +9,8 @@ use std::{ops::Range, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::PushKey;
+use super::call_keys::{CallKey, CallKeys};
+use crate::id::{Principal, PushKey};
 
 /// How many named keys are kept: the last ones, and as many as can be open at once.
 const MAX_NAMED: usize = 64;
@@ -24,6 +25,18 @@ pub struct HandledKeys {
     runs: Vec<(u64, Range<u64>)>,
     /// The named keys, the latest first.
     named: Vec<Arc<str>>,
+    /// Frames have this and `sender` in an array of their own, which released versions skip.
+    #[serde(skip)]
+    pub(in crate::proto) calls: CallKeys,
+    /// Whose session it was, if that is known. The keys count only in the later sessions of that sender.
+    #[serde(skip)]
+    pub(in crate::proto) sender: Option<Sender>,
+}
+
+/// The user or the guest who has sent a session's pushes.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(in crate::proto) struct Sender {
+    pub(in crate::proto) principal: Option<Principal>,
 }
 
 impl HandledKeys {
@@ -33,6 +46,7 @@ impl HandledKeys {
     /// out, and a run's range ends before its first open push.
     pub(super) fn new<'a>(
         runs: impl Iterator<Item = (u64, Range<u64>)>,
+        mut calls: CallKeys,
         named: impl DoubleEndedIterator<Item = &'a Arc<str>>,
         open: &[&PushKey],
     ) -> Self {
@@ -45,11 +59,17 @@ impl HandledKeys {
         });
         let is_handled = |name: &Arc<str>| !open.contains(&&PushKey::Named(Arc::clone(name)));
         let named = named.rev().filter(|name| is_handled(name)).take(MAX_NAMED).cloned();
-        Self { runs: runs.collect(), named: named.collect() }
+        for call in open.iter().copied().filter_map(CallKey::of) {
+            calls.remove(call);
+        }
+        Self { runs: runs.collect(), named: named.collect(), calls, sender: None }
     }
 
     /// Adds the key of a push that a node has handled after the close.
     pub(in crate::proto) fn insert(&mut self, key: PushKey) {
+        if let Some(call) = CallKey::of(&key) {
+            return self.calls.insert(call);
+        }
         match key {
             PushKey::Counted { epoch: run_id, number } => {
                 self.add_range(run_id, number..number.saturating_add(1))
@@ -58,7 +78,7 @@ impl HandledKeys {
         }
     }
 
-    /// Adds the handled pushes of `other`: its ranges of push numbers, and its named keys, oldest first.
+    /// Adds the handled pushes of `other`: its ranges of push numbers, its named keys and its calls.
     pub(in crate::proto) fn merge(&mut self, other: Self) {
         for (run, numbers) in other.runs {
             self.add_range(run, numbers);
@@ -66,12 +86,34 @@ impl HandledKeys {
         for name in other.named.into_iter().rev() {
             self.add_name(name);
         }
+        self.calls.merge(other.calls);
+        self.sender = self.sender.take().or(other.sender);
+    }
+
+    /// Completes decoded keys with the array that released versions lack, and frees the names of calls.
+    pub(in crate::proto) fn complete(&mut self, further: Option<(CallKeys, Option<Sender>)>) {
+        (self.calls, self.sender) =
+            further.unwrap_or_else(|| (CallKeys::among(self.named.iter().rev()), None));
+        self.named.retain(|name| CallKey::of_name(name).is_none());
+        self.named.shrink_to_fit();
+    }
+
+    /// Returns the keys as released versions read them, with the latest calls among the names.
+    pub(in crate::proto) fn for_released_versions(&self) -> impl Serialize {
+        let calls = self.calls.latest_names(MAX_NAMED).take(MAX_NAMED);
+        (&self.runs, calls.chain(self.named.iter().cloned()).collect::<Vec<_>>())
+    }
+
+    pub(in crate::proto) fn is_empty(&self) -> bool {
+        self.runs.is_empty() && self.named.is_empty() && self.calls.is_empty()
     }
 
     /// Returns how much memory the contents take, in bytes.
     pub(in crate::proto) fn cost(&self) -> usize {
         let names: usize = self.named.iter().map(|name| name.len()).sum();
-        size_of_val(&self.runs[..]) + size_of_val(&self.named[..]) + names
+        let user = self.sender.as_ref().and_then(|sender| sender.principal.as_ref());
+        let texts = names + user.map_or(0, |user| user.as_str().len());
+        size_of_val(&self.runs[..]) + size_of_val(&self.named[..]) + self.calls.cost() + texts
     }
 
     /// Returns whether the push with this key is remembered as handled.
@@ -80,7 +122,10 @@ impl HandledKeys {
             PushKey::Counted { epoch: run_id, number } => {
                 self.runs.iter().any(|(run, numbers)| run == run_id && numbers.contains(number))
             }
-            PushKey::Named(name) => self.named.contains(name),
+            PushKey::Named(name) => {
+                self.named.contains(name)
+                    || CallKey::of(key).is_some_and(|call| self.calls.has(call))
+            }
         }
     }
 
@@ -117,7 +162,8 @@ mod tests {
         let named = |name: &str| PushKey::Named(name.into());
         let names: [Arc<str>; 2] = ["done".into(), "open".into()];
         let open = [&counted(4), &named("open")];
-        let keys = HandledKeys::new([(7, 2..6)].into_iter(), names.iter(), &open);
+        let keys =
+            HandledKeys::new([(7, 2..6)].into_iter(), CallKeys::default(), names.iter(), &open);
         let handled: Vec<_> = (1..7).filter(|&number| keys.has(&counted(number))).collect();
         assert_eq!(handled, [2, 3]);
         assert!(keys.has(&named("done")));

@@ -13,6 +13,8 @@
 //! a name. A *runner* is the node that has begun to handle a push, and the push's *effects* are the messages that its
 //! handler has published.
 //!
+//! The names of [calls](super::call_keys) contain numbers too, so they are remembered as ranges.
+//!
 //! # Invariants
 //!
 //! 1. For each run of the client, every number below `next` is open, done or missing, and no number
@@ -20,6 +22,7 @@
 //! 2. No push is open twice.
 
 mod named_keys;
+mod recent_calls;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,8 +32,12 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use self::named_keys::{MAX_NAMED, NAMED_FOR, NamedKeys};
+use self::{
+    named_keys::{MAX_NAMED, NAMED_FOR, NamedKeys},
+    recent_calls::RecentCalls,
+};
 use super::{
+    call_keys::{CallKey, CallKeys, interleave},
     facts::PushFacts,
     handled_keys::HandledKeys,
     outcomes::KeptAnswer,
@@ -40,7 +47,7 @@ use super::{
 use crate::{
     id::{Answer, Cause, MessageId, NodeId, PushKey, Seq},
     message::Message,
-    proto::{Entry, Position, Threshold, tools::small_map::SmallMap},
+    proto::{Entry, Position, Threshold},
 };
 
 /// How many pushes of one session may be open. At the limit, the node stops reading from its client.
@@ -50,8 +57,8 @@ const MAX_OPEN: usize = 64;
 /// its client.
 const MAX_OPEN_BYTES: usize = 4 << 20;
 
-/// How many runs of its client a session remembers. At the limit, the run with the lowest next
-/// number is forgotten.
+/// How many runs of its client a session remembers. At the limit, the run that has been unused for the longest
+/// time is forgotten.
 const MAX_RUNS: usize = 16;
 
 /// How many numbers of a run may be missing. At the limit, the lowest one counts as done.
@@ -112,8 +119,14 @@ impl OpenPush {
 /// The inbox of a session: what its client has pushed.
 #[derive(Clone, Debug, Default)]
 pub struct Inbox {
-    runs: SmallMap<u64, ClientRun>,
+    /// The client's runs with their ids. The one that was used last comes last.
+    runs: Vec<(u64, ClientRun)>,
+    calls: CallKeys,
+    recent_calls: RecentCalls,
+    /// The names that are not those of calls.
     named: NamedKeys,
+    /// True once `calls` has been full, or a merged inbox may have forgotten keys.
+    may_have_forgotten: bool,
     open: VecDeque<OpenPush>,
     /// For each journal, its last operation that reports a handled push, until
     /// [`take_handled`](Self::take_handled) returns it. This node's own journal counts up to where it gave the session up.
@@ -123,12 +136,7 @@ pub struct Inbox {
 impl Inbox {
     /// Returns whether a push was accepted before.
     pub fn has(&self, key: &PushKey, now: Instant) -> bool {
-        match key {
-            PushKey::Counted { epoch: run_id, number } => {
-                self.runs.get(run_id).is_some_and(|run| run.has(*number))
-            }
-            PushKey::Named(name) => self.named.has(name, now),
-        }
+        self.remembers(key, now) || self.open.iter().any(|push| push.key == *key)
     }
 
     /// Records an accepted push and opens it. Returns false if it is a duplicate.
@@ -255,7 +263,7 @@ impl Inbox {
         let PushKey::Counted { epoch: run_id, number } = key else {
             return false;
         };
-        match self.runs.get(run_id) {
+        match self.run(*run_id) {
             Some(run) => {
                 run.next < *number || run.missing.first().is_some_and(|missing| missing < number)
             }
@@ -266,7 +274,7 @@ impl Inbox {
     /// Returns whether accepting a push would leave out a number of its client's run.
     pub(in crate::proto) fn would_skip_numbers(&self, key: &PushKey) -> bool {
         let PushKey::Counted { epoch: run_id, number } = key else { return false };
-        self.runs.get(run_id).map_or(1, |run| run.next) < *number
+        self.run(*run_id).map_or(1, |run| run.next) < *number
     }
 
     /// Returns whether another push may be accepted.
@@ -286,11 +294,26 @@ impl Inbox {
     /// ages.
     pub fn memory(&self, now: Option<Instant>) -> InboxMemory {
         let age = |since| Some(now?.saturating_duration_since(since));
-        let named = self.named.iter().filter(|(since, _)| age(*since) < Some(NAMED_FOR));
+        let mut named: Vec<_> =
+            self.named.iter().map(|(since, name)| (age(*since), Arc::clone(name))).collect();
+        let count = named.len();
+        named.retain(|(age, _)| *age < Some(NAMED_FOR));
+        let calls = CallMemory {
+            keys: self.calls.clone(),
+            recent: self.recent_calls.count(now),
+            may_have_forgotten: self.may_have_forgotten
+                || named.len() < count
+                || count >= MAX_NAMED,
+        };
+        // A released node keeps only the last `MAX_NAMED` names. Neither kind may displace all of the other.
+        let at = named.len().saturating_sub(MAX_NAMED / 2);
+        let latest: Vec<_> = self.calls.latest_names(calls.recent.into()).take(MAX_NAMED).collect();
+        named.splice(at..at, latest.into_iter().rev().map(|name| (now.and_then(age), name)));
         InboxMemory {
-            runs: self.runs.iter().map(|(&run_id, run)| (run_id, run.clone())).collect(),
-            named: named.clone().map(|(_, name)| Arc::clone(name)).collect(),
-            ages: named.filter_map(|(since, _)| Some(age(*since)?.as_secs() as u16)).collect(),
+            runs: self.runs.clone(),
+            ages: named.iter().filter_map(|&(age, _)| Some(age?.as_secs() as u16)).collect(),
+            named: named.into_iter().map(|(_, name)| name).collect(),
+            calls: Some(calls).filter(|calls| calls.may_have_forgotten || !calls.keys.is_empty()),
             answers: Vec::new(),
         }
     }
@@ -298,13 +321,13 @@ impl Inbox {
     /// Returns the keys of the handled pushes, which are remembered after the session is closed. Of each series of
     /// numbered pushes, only the numbers after the last missing one are included.
     pub(in crate::proto) fn handled_keys(&self) -> HandledKeys {
-        let runs = self.runs.iter().map(|(&run_id, run)| {
+        let runs = self.runs.iter().map(|(run_id, run)| {
             let first = run.missing.last().map_or(1, |missing| missing + 1);
-            (run_id, first..run.next)
+            (*run_id, first..run.next)
         });
         let named = self.named.iter().map(|(_, name)| name);
         let open: Vec<_> = self.open.iter().map(|push| &push.key).collect();
-        HandledKeys::new(runs, named, &open)
+        HandledKeys::new(runs, self.calls.clone(), named, &open)
     }
 
     /// Merges another node's copy of this inbox: `memory` has the keys of the pushes that it has accepted, and `open`
@@ -333,20 +356,41 @@ impl Inbox {
                 None => self.insert(remote),
             }
         }
-        for (run_id, run) in memory.runs {
-            match self.runs.get_mut(&run_id) {
-                Some(local) => local.merge(&run),
-                None => self.runs.insert(run_id, run),
-            }
+        self.merge_keys(memory, now);
+    }
+
+    fn merge_keys(&mut self, memory: InboxMemory, now: Instant) {
+        for (run_id, run) in interleave(std::mem::take(&mut self.runs), memory.runs) {
+            self.use_run(run_id).merge(&run);
         }
-        self.evict_excess_runs();
+        let calls = memory.calls.unwrap_or_else(|| CallMemory::among(&memory.named));
+        self.calls.merge(calls.keys);
+        self.recent_calls.merge(calls.recent, now);
+        self.may_have_forgotten |= calls.may_have_forgotten || self.calls.is_full();
         let ages = memory.ages.into_iter().chain(std::iter::repeat(0));
         let named = memory.named.into_iter().zip(ages);
+        let named = named.filter(|(name, _)| CallKey::of_name(name).is_none());
         // Each new name may displace a known one, which must not return as a new one.
         let unknown: Vec<_> = named.filter(|(name, _)| !self.named.has(name, now)).collect();
         for (name, age) in unknown {
             self.named.push(name, now.checked_sub(Duration::from_secs(age.into())).unwrap_or(now));
         }
+    }
+
+    fn remembers(&self, key: &PushKey, now: Instant) -> bool {
+        if let Some(call) = CallKey::of(key) {
+            return self.calls.has(call);
+        }
+        match key {
+            PushKey::Counted { epoch: run_id, number } => {
+                self.run(*run_id).is_some_and(|run| run.has(*number))
+            }
+            PushKey::Named(name) => self.named.has(name, now),
+        }
+    }
+
+    fn run(&self, run_id: u64) -> Option<&ClientRun> {
+        self.runs.iter().rfind(|(id, _)| *id == run_id).map(|(_, run)| run)
     }
 
     fn find_mut(&mut self, key: &PushKey) -> Option<&mut OpenPush> {
@@ -365,33 +409,31 @@ impl Inbox {
         if self.has(key, now) {
             return false;
         }
+        if let Some(call) = CallKey::of(key) {
+            self.calls.insert(call);
+            self.recent_calls.add(1, now);
+            self.may_have_forgotten |= self.calls.is_full();
+            return true;
+        }
         match key {
-            PushKey::Counted { epoch: run_id, number } => self.remember_number(*run_id, *number),
+            PushKey::Counted { epoch: run_id, number } => self.use_run(*run_id).insert(*number),
             PushKey::Named(name) => self.named.push(Arc::clone(name), now),
         }
         true
     }
 
-    /// Remembers that push `number` was accepted. `run_id` identifies the run, the series in which the client numbers
-    /// its pushes. A new run may displace an old one.
-    fn remember_number(&mut self, run_id: u64, number: u64) {
-        if let Some(run) = self.runs.get_mut(&run_id) {
-            return run.insert(number);
+    /// Returns a run of the client, and makes it the latest. A new run may displace the oldest.
+    fn use_run(&mut self, run_id: u64) -> &mut ClientRun {
+        if let Some(at) = self.runs.iter().rposition(|(id, _)| *id == run_id) {
+            self.runs[at..].rotate_left(1);
+        } else {
+            if Threshold::ClientRuns.is_crossed_if(self.runs.len() >= MAX_RUNS) {
+                self.runs.remove(0);
+            }
+            self.runs.reserve_exact(1);
+            self.runs.push((run_id, ClientRun { next: 1, missing: BTreeSet::new() }));
         }
-        // A new run may start at any number: the client does not resend pushes that another node has
-        // acknowledged.
-        let mut run = ClientRun::new(number);
-        run.insert(number);
-        self.runs.insert(run_id, run);
-        self.evict_excess_runs();
-    }
-
-    /// Forgets the client runs with the lowest next numbers until at most [`MAX_RUNS`] are left.
-    fn evict_excess_runs(&mut self) {
-        while Threshold::ClientRuns.is_crossed_if(self.runs.len() > MAX_RUNS) {
-            let least = self.runs.iter().min_by_key(|(_, run)| run.next).map(|(&run_id, _)| run_id);
-            self.runs.remove(&least.expect("there are more runs than the limit"));
-        }
+        &mut self.runs.last_mut().expect("the run was just put there").1
     }
 }
 
@@ -403,24 +445,15 @@ fn reserve_first<T>(queue: &mut VecDeque<T>) {
 }
 
 impl ClientRun {
-    fn new(next: u64) -> Self {
-        let mut run = Self { next: 1, missing: BTreeSet::new() };
-        run.extend_to(next);
-        run
-    }
-
     fn has(&self, number: u64) -> bool {
         number < self.next && !self.missing.contains(&number)
     }
 
     /// Marks a number as accepted, and the numbers that it skips as missing.
     fn insert(&mut self, number: u64) {
-        if number == self.next {
-            self.next = number.saturating_add(1);
-        } else {
-            self.extend_to(number.saturating_add(1));
-            self.missing.remove(&number);
-        }
+        self.extend_to(number);
+        self.missing.remove(&number);
+        self.next = self.next.max(number.saturating_add(1));
     }
 
     /// Raises the next expected push number to `next`, and marks the numbers in between as missing. Only the newest
@@ -461,11 +494,36 @@ pub struct InboxMemory {
     /// The answers to keyed pushes. Frames have them behind the ages.
     #[serde(skip)]
     pub(in crate::proto) answers: Vec<KeptAnswer>,
+    /// Frames have this behind the answers. Released versions send only the names of calls.
+    #[serde(skip)]
+    pub(in crate::proto) calls: Option<CallMemory>,
+}
+
+/// The part of an [`InboxMemory`] that released versions skip.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(in crate::proto) struct CallMemory {
+    keys: CallKeys,
+    /// The count of [`RecentCalls`].
+    recent: u16,
+    /// True if keys of any kind may be missing, because of a limit or their age.
+    may_have_forgotten: bool,
+}
+
+impl CallMemory {
+    /// Returns the calls among the names that a released version has sent.
+    fn among(names: &[Arc<str>]) -> Self {
+        let recent = u16::try_from(names.len()).unwrap_or(u16::MAX);
+        let may_have_forgotten = names.len() >= MAX_NAMED;
+        Self { keys: CallKeys::among(names.iter()), recent, may_have_forgotten }
+    }
 }
 
 impl InboxMemory {
     /// Returns whether a push was accepted before.
     fn has(&self, key: &PushKey) -> bool {
+        if let Some((calls, call)) = self.calls.as_ref().zip(CallKey::of(key)) {
+            return calls.keys.has(call);
+        }
         match key {
             PushKey::Counted { epoch: run_id, number } => {
                 self.runs.iter().any(|(run, remote)| run == run_id && remote.has(*number))
@@ -482,17 +540,28 @@ impl InboxMemory {
         };
         let name = |name: &Arc<str>| size_of_val(name) + name.len();
         let answers = self.answers.iter().map(KeptAnswer::cost);
-        self.runs.iter().map(run).chain(self.named.iter().map(name)).chain(answers).sum()
+        let calls = self.calls.as_ref().map(|calls| calls.keys.cost());
+        self.runs
+            .iter()
+            .map(run)
+            .chain(self.named.iter().map(name))
+            .chain(answers)
+            .chain(calls)
+            .sum()
     }
 
-    /// Returns whether keys may have been forgotten to make room.
-    pub(in crate::proto) fn is_at_limit(&self) -> bool {
-        self.runs.len() >= MAX_RUNS || self.named.len() >= MAX_NAMED
+    /// Returns whether keys may have been forgotten.
+    pub(in crate::proto) fn may_have_forgotten(&self) -> bool {
+        let lacks_names = match &self.calls {
+            Some(calls) => calls.may_have_forgotten,
+            None => self.named.len() >= MAX_NAMED,
+        };
+        lacks_names || self.runs.len() >= MAX_RUNS
     }
 
     /// Returns whether nothing is remembered.
     pub fn is_empty(&self) -> bool {
-        self.runs.is_empty() && self.named.is_empty()
+        self.runs.is_empty() && self.named.is_empty() && self.calls.is_none()
     }
 }
 
@@ -536,7 +605,7 @@ mod tests {
         assert!(inbox.accept(push(key(3), 1), now), "its operation comes later");
         assert!(!inbox.accept(push(key(3), 2), now));
         assert!(inbox.accept(push(key(u64::MAX), 3), now));
-        assert!(inbox.runs.get(&7).unwrap().missing.len() <= MAX_MISSING);
+        assert!(inbox.run(7).unwrap().missing.len() <= MAX_MISSING);
     }
 
     #[test]
@@ -560,11 +629,77 @@ mod tests {
         let named = |name: &str| PushKey::Named(name.into());
         assert!(inbox.accept(push(named("a"), 0), now));
         assert!(!inbox.accept(push(named("a"), 1), now));
+        assert!(inbox.has(&named("a"), now + NAMED_FOR), "it is still open");
+        inbox.finish(&named("a"), at(9), now);
         assert!(inbox.accept(push(named("a"), 2), now + NAMED_FOR));
         for number in 0..MAX_NAMED {
             inbox.accept(push(named(&number.to_string()), 3), now);
         }
         assert_eq!(inbox.named.iter().count(), MAX_NAMED);
+    }
+
+    fn call(run: u64, number: u64) -> PushKey {
+        PushKey::question(u64::MAX - run, number)
+    }
+
+    fn inbox_with(keys: impl IntoIterator<Item = PushKey>, now: Instant) -> Inbox {
+        let mut inbox = Inbox::default();
+        for key in keys {
+            inbox.finish(&key, at(0), now);
+        }
+        inbox
+    }
+
+    #[test]
+    fn the_keys_of_a_busy_client_take_under_two_kib() {
+        let check = |what: &str, remembered: u64, key: fn(u64) -> PushKey| {
+            let now = start();
+            let inbox = inbox_with((0..20_000).map(key), now);
+            assert_eq!(inbox.named.iter().count(), 0);
+            let bytes = size_of::<Inbox>() + inbox.calls.cost();
+            println!("{what}: {bytes} bytes");
+            assert!(bytes < 2_048, "{what}");
+            assert!((20_000 - remembered..20_000).all(|at| inbox.has(&key(at), now)), "{what}");
+        };
+        check("in order", 20_000, |at| call(0, 1 + at));
+        check("overtaking", 20_000, |at| call(0, 1 + (at ^ 0x155)));
+        check("every second is withdrawn", 2_000, |at| call(0, 1 + 2 * at));
+        check("a reload after every tenth", 640, |at| call(at / 10, 1 + at % 10));
+    }
+
+    #[test]
+    fn a_call_that_thousands_have_overtaken_is_accepted_once() {
+        let now = start();
+        let mut inbox = inbox_with((1..5_000).map(|half| call(0, 2 * half)), now);
+        assert!(inbox.accept(push(call(0, 1), 1), now));
+        for run in 1..100 {
+            inbox.finish(&call(run, 1), at(2), now);
+        }
+        assert!(!inbox.accept(push(call(0, 1), 3), now));
+    }
+
+    #[test]
+    fn released_nodes_send_and_get_the_latest_calls_as_names() {
+        let now = start();
+        let inbox = inbox_with((1..=3_000).map(|number| call(0, number)), now);
+        let released = InboxMemory { calls: None, ..inbox.memory(Some(now)) };
+        assert_eq!([released.named.len(), released.ages.len()], [MAX_NAMED; 2]);
+        let mut copy = Inbox::default();
+        copy.merge(released.clone(), Vec::new(), |_| true, |_| true, now);
+        assert!((1..=3_000).filter(|&number| copy.has(&call(0, number), now)).eq(1_977..=3_000));
+        assert_eq!(copy.named.iter().count(), 0);
+        assert_eq!(copy.memory(Some(now)).named, released.named);
+        assert!(inbox.memory(Some(now + 2 * NAMED_FOR)).named.is_empty());
+    }
+
+    #[test]
+    fn a_snapshot_says_that_names_have_expired() {
+        let now = start();
+        let inbox = inbox_with([PushKey::event(1, 1)], now);
+        assert!(!inbox.memory(Some(now)).may_have_forgotten());
+        let mut copy = Inbox::default();
+        copy.merge(inbox.memory(Some(now + NAMED_FOR)), Vec::new(), |_| true, |_| true, now);
+        assert!(copy.memory(Some(now)).may_have_forgotten());
     }
 
     #[test]
@@ -591,7 +726,7 @@ mod tests {
         one.merge(other.memory(None), open, |id| id.seq.get() > 3, |id| id.seq.get() <= 3, now);
         let left: Vec<_> = one.open.iter().map(|push| push.key.clone()).collect();
         assert_eq!(left, [2, 3, 4, 5].map(key));
-        assert_eq!(one.runs.get(&7), Some(&ClientRun { next: 6, missing: BTreeSet::new() }));
+        assert_eq!(one.run(7), Some(&ClientRun { next: 6, missing: BTreeSet::new() }));
         // Push 2 is done once a node that knew its acceptance no longer lists it as open.
         one.merge(InboxMemory::default(), Vec::new(), |id| id.seq.get() == 2, |_| true, now);
         assert_eq!(one.open.len(), 3);

@@ -12,7 +12,10 @@ use std::{collections::btree_map::Entry, time::Instant};
 use super::{Change, Replica, Tombstone};
 use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId},
-    proto::{CloseReason, Closed, HandledKeys, OpenPush, Position, wire::SnapshotPart},
+    proto::{
+        CloseReason, Closed, HandledKeys, OpenPush, Position, pushing::handled_keys::Sender,
+        wire::SnapshotPart,
+    },
 };
 
 /// A close that waits for pushes which its node did not know.
@@ -69,11 +72,8 @@ impl Replica {
             .tombstones
             .iter()
             .filter(|(_, tombstone)| tombstone.knew.is_some() || !have.covers(tombstone.closed.by));
-        // A node that has nothing has no open push either.
-        let needs_keys = *have != Position::new();
         let part = |(&session, tombstone): (&SessionId, &Tombstone)| {
-            let handled =
-                if needs_keys { tombstone.handled.clone() } else { HandledKeys::default() };
+            let handled = tombstone.handled.clone();
             SnapshotPart::closing(session, tombstone.closed, tombstone.knew.clone(), handled)
         };
         let deferred = self.deferred_closes.iter().filter_map(|(&id, close)| close.part(id, have));
@@ -230,7 +230,9 @@ impl Replica {
         let known = self.sessions.get(&id);
         let session = known.map(|known| known.session.clone());
         let attributes = known.map(|known| known.attributes.clone()).unwrap_or_default();
-        let handled = known.map(|known| known.inbox.handled_keys()).unwrap_or_default();
+        let mut handled = known.map(|known| known.inbox.handled_keys()).unwrap_or_default();
+        handled.sender =
+            known.map(|known| Sender { principal: known.session.holder.principal.clone() });
         if let Some(knew) = knew.as_mut().filter(|_| known.is_some()) {
             knew.merge(&self.applied); // No further push is open here.
         }

@@ -347,7 +347,7 @@ impl Replica {
         let before: BTreeSet<_> = inbox.open().map(|push| push.key.clone()).collect();
         // A sender that had closed the session has ignored later pushes. So a push that it does not remember counts as handled
         // only if it may have forgotten that.
-        let may_have_forgotten = memory.is_at_limit();
+        let may_have_forgotten = memory.may_have_forgotten();
         let is_forgotten =
             |id| view.covers(id) && (may_have_forgotten || known_before_pause.covers(id));
         // While a close waits here, this node may have merged the snapshot of such a sender. Its position then covers pushes

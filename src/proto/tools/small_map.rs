@@ -25,10 +25,6 @@ impl<K: Ord, V> SmallMap<K, V> {
         }
     }
 
-    pub(in crate::proto) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
-        self.find(key).ok().map(|at| &mut self.0[at].1)
-    }
-
     pub(in crate::proto) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,

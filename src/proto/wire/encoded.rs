@@ -207,7 +207,7 @@ impl Encoded {
                 head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).end()
             }
             SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
-                head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).array(&(knew, handled)).end()
+                head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).covered_pushes(knew, handled)
             }
             SnapshotPart::Lost { topic, before } => {
                 head(kind::SNAPSHOT_LOST).array(&(topic, before)).end()
@@ -383,10 +383,20 @@ impl Deref for HeadBytes {
 pub(super) struct Head(pub(super) Vec<u8>);
 
 impl Head {
-    /// Ends the frame of an inbox with the ages and the kept answers of its pushes, which earlier versions skip.
+    /// Ends the frame of a close with the pushes that it has covered.
+    fn covered_pushes(self, knew: &Position, handled: &crate::proto::HandledKeys) -> Encoded {
+        let head = self.array(&(knew, handled.for_released_versions()));
+        if handled.is_empty() {
+            head.end()
+        } else {
+            head.array(&(&handled.calls, &handled.sender)).end()
+        }
+    }
+
+    /// Ends the frame of an inbox with the ages of its names, its kept answers and its calls, which earlier versions skip.
     fn ages_and_answers(self, memory: &crate::proto::InboxMemory) -> Encoded {
         let (ages, answers) = (&memory.ages, &memory.answers);
-        if answers.is_empty() {
+        if answers.is_empty() && memory.calls.is_none() {
             return if ages.is_empty() { self.end() } else { self.array(ages).end() };
         }
         let mut list = Vec::new();
@@ -395,7 +405,11 @@ impl Head {
             list.push((&kept.key, kept.kind.index(), kept.message.is_text(), kept.message.len()));
             payload.extend_from_slice(kept.message.as_bytes());
         }
-        self.array(ages).array(&list).payload(payload.into())
+        let mut head = self.array(ages).array(&list);
+        if let Some(calls) = &memory.calls {
+            head = head.array(calls);
+        }
+        head.payload(payload.into())
     }
 
     /// Begins a frame of this kind in the thread's reused buffer. The four bytes of its length are filled in at the

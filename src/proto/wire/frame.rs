@@ -17,9 +17,9 @@ use crate::{
     id::{Answer, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, InboxMemory, Mark, Op,
-        OpenPush, Position, Post, Posted, PushFacts, Released, Tick, Time, progress::Report,
-        pushing::outcomes::KeptAnswer,
+        Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, HandledKeys, InboxMemory,
+        Mark, Op, OpenPush, Position, Post, Posted, PushFacts, Released, Tick, Time,
+        progress::Report, pushing::outcomes::KeptAnswer,
     },
 };
 
@@ -317,7 +317,9 @@ fn read_part(
         kind::SNAPSHOT_CLOSED => {
             let (session, closed) = header.read()?;
             let (knew, handled) = header.read_optional().unzip();
-            SnapshotPart::closing(session, closed, knew, handled.unwrap_or_default())
+            let mut handled: HandledKeys = handled.unwrap_or_default();
+            handled.complete(header.read_optional());
+            SnapshotPart::closing(session, closed, knew, handled)
         }
         kind::SNAPSHOT_LOST => {
             let (topic, before) = header.read()?;
@@ -357,6 +359,7 @@ fn read_part(
             let (session, mut memory): (_, InboxMemory) = header.read()?;
             memory.ages = header.read_optional().unwrap_or_default();
             memory.answers = read_answers(header, payload)?;
+            memory.calls = header.read_optional();
             SnapshotPart::Inbox { session, memory }
         }
         kind::SNAPSHOT_PUSH => {

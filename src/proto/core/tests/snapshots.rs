@@ -203,3 +203,27 @@ fn a_snapshot_passes_on_a_retirement_that_its_sender_has_yet_to_follow() {
     assert!(!core.replica().is_retired(dead));
     assert_eq!(copy_of(core, now).retired_elsewhere().collect::<Vec<_>>(), [dead]);
 }
+
+#[test]
+fn a_snapshot_says_which_calls_a_closed_session_has_handled_and_for_whom() {
+    let mut nodes = Nodes::new([1]);
+    let now = nodes.now;
+    let core = nodes.get(1);
+    let [earlier, next, foreign] = [(1, "ana"), (2, "ana"), (3, "bob")].map(|(id, user)| {
+        let holder = Holder::new(user.parse().ok(), None);
+        core.attach(None, SessionId::from_bits(id), "/a", &holder, now)
+    });
+    let call = |number| PushKey::question(u64::MAX, number);
+    for number in 1..=300 {
+        assert_eq!(core.push(earlier.key, &call(number), &"call".into(), now), Push::Accepted);
+        if number != 100 {
+            core.finish_push(earlier.session, &call(number), now);
+        }
+    }
+    core.close(earlier.session, CloseReason::Application, now);
+    for replica in [core.replica(), &copy_of(core, now)] {
+        let had = |session, number| replica.had_push(session, earlier.session, &call(number), now);
+        assert!((1..=301).filter(|&number| !had(next.session, number)).eq([100, 301]));
+        assert!(!had(foreign.session, 1));
+    }
+}

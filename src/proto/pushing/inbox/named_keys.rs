@@ -1,4 +1,4 @@
-//! [`NamedKeys`]: the names of a session's recent pushes. Each call has such a name, so each node searches them for each call.
+//! [`NamedKeys`]: the names of a session's recent pushes, such as the keys of Socket.IO and gRPC.
 
 use std::{
     collections::VecDeque,
