@@ -125,6 +125,10 @@ impl ClientQuestions {
     /// How many questions to the client may wait. Further ones are refused.
     const MAX_INCOMING: usize = 64;
 
+    /// How many of the application's questions may be sent and not acknowledged, answered or not. Further ones wait.
+    /// A node must recognize all that are sent again, and a released one remembers only 64 of an ended session.
+    const WINDOW: usize = 32;
+
     pub(super) fn new(dice: &mut Dice) -> Self {
         Self { run_id: dice.roll(), ..Self::default() }
     }
@@ -271,6 +275,9 @@ impl ClientQuestions {
 
     /// Returns the next question to send that the application has asked before the push with this serial.
     pub(super) fn poll_before(&mut self, push: PushSerial) -> Option<FromClient> {
+        if self.ordered().take(Self::WINDOW).all(|question| question.is_sent) {
+            return None;
+        }
         self.poll_first(|unacknowledged| {
             unacknowledged.preceding_push.is_some_and(|after| after < push)
         })
@@ -292,6 +299,12 @@ impl ClientQuestions {
     /// Returns the questions and answers that no node is known to have stored.
     pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
         self.unacknowledged.iter().map(|unacknowledged| &unacknowledged.message)
+    }
+
+    /// Returns whether the push with this serial must wait, because an earlier question is not sent yet.
+    pub(super) fn holds_up(&self, push: PushSerial) -> bool {
+        let first_unsent = self.ordered().find(|question| !question.is_sent);
+        first_unsent.is_some_and(|question| question.preceding_push < Some(push))
     }
 
     /// Returns whether any question waits for its answer. Requests about channels are questions too.
@@ -317,6 +330,11 @@ impl ClientQuestions {
     /// Returns the next incoming question for the client's application.
     pub(super) fn poll_incoming(&mut self) -> Option<(String, Message)> {
         self.incoming.pop_front()
+    }
+
+    /// Returns the application's unacknowledged questions.
+    fn ordered(&self) -> impl Iterator<Item = &UnacknowledgedQuestion> {
+        self.unacknowledged.iter().filter(|question| question.preceding_push.is_some())
     }
 
     fn open_next(&mut self) -> PushKey {
@@ -431,6 +449,21 @@ mod tests {
         assert!(!is_resent(
             |questions, key| questions.handle_answer(key, Err(Unanswered::AcceptedEarlier))
         ));
+    }
+
+    #[test]
+    fn only_an_acknowledgement_makes_room_for_a_further_call() {
+        let mut questions = ClientQuestions::new(&mut Dice::new(7));
+        let keys = [(); 33].map(|()| questions.ask_after(1, "call".into()));
+        assert_eq!(std::iter::from_fn(|| questions.poll_before(2)).count(), 32);
+        questions.handle_answer(&keys[0], Ok(None));
+        assert!(questions.poll_before(2).is_none());
+        assert_eq!([1, 2].map(|push| questions.holds_up(push)), [false, true]);
+        questions.ask("subscription".into());
+        assert_eq!(sent(&mut questions), ["subscription"]);
+        questions.handle_acknowledged(&keys[0]);
+        assert!(questions.poll_before(2).is_some());
+        assert!(!questions.holds_up(2));
     }
 
     #[test]

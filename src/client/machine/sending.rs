@@ -100,10 +100,19 @@ impl ClientMachine {
             return confirmation.or_else(|| self.questions.poll_transmit(only_key));
         }
         confirmation
-            .or_else(|| self.questions.poll_before(self.outbox.first_unsent()))
-            .or_else(|| self.outbox.poll_transmit(self.wait_clock.read(now)))
+            .or_else(|| self.poll_ordered(now))
             .or_else(|| self.questions.poll_transmit(only_key))
             .or_else(|| self.poll_fleeting())
+    }
+
+    /// Returns the application's next question or push, unless its window is full. Neither overtakes the other.
+    fn poll_ordered(&mut self, now: Instant) -> Option<FromClient> {
+        let next_push = self.outbox.first_unsent();
+        if self.questions.holds_up(next_push) {
+            self.questions.poll_before(next_push)
+        } else {
+            self.outbox.poll_transmit(self.wait_clock.read(now))
+        }
     }
 
     /// Returns whether a push goes to a channel that the new session has yet to join. The client would miss the events
