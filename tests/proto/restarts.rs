@@ -26,12 +26,16 @@
 
 #[path = "restarts/applications.rs"]
 mod applications;
+#[path = "restarts/calls.rs"]
+mod calls;
 mod driver;
 #[path = "restarts/nodes.rs"]
 mod nodes;
 #[path = "restarts/rules.rs"]
 mod rules;
 mod seeds;
+#[path = "restarts/stories.rs"]
+mod stories;
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,6 +1,7 @@
 //! The nodes of a cluster, their links, their stores and their clocks.
 
 use std::{
+    collections::BTreeMap,
     num::NonZeroUsize,
     time::{Duration, Instant},
 };
@@ -97,6 +98,8 @@ pub(crate) struct Nodes {
     plan: Plan,
     /// When which node takes which other one for dead, unless they have a link by then.
     deaths: Vec<(Instant, usize, NodeId)>,
+    /// Until when single links are cut, by the places of their nodes.
+    link_cuts: BTreeMap<(usize, usize), Instant>,
 }
 
 impl Nodes {
@@ -104,7 +107,15 @@ impl Nodes {
         let mut driver = Driver::new();
         driver.now += Duration::from_secs(3_600);
         let begun = driver.now;
-        Self { all: Vec::new(), dice: Dice::new(seed), driver, begun, plan, deaths: Vec::new() }
+        Self {
+            all: Vec::new(),
+            dice: Dice::new(seed),
+            driver,
+            begun,
+            plan,
+            deaths: Vec::new(),
+            link_cuts: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn core(&mut self, at: usize) -> &mut Core {
@@ -174,6 +185,11 @@ impl Nodes {
         self.driver.cores.insert(id, core);
     }
 
+    /// Cuts the link between two places, also for the nodes that start there.
+    pub(crate) fn cut_link(&mut self, a: usize, b: usize, until: Instant) {
+        self.link_cuts.extend([((a, b), until), ((b, a), until)]);
+    }
+
     /// Returns what a node's clock says, which may be wrong by seconds or by years.
     pub(crate) fn clock(&mut self) -> Duration {
         let right = TODAY + (self.driver.now - self.begun);
@@ -202,7 +218,8 @@ impl Nodes {
         }
         for (a, b) in pairs(self.all.len()) {
             let is_well = |at: usize| self.all[at].paused_until.max(self.all[at].cut_until) <= now;
-            if !is_well(a) || !is_well(b) {
+            let is_cut = self.link_cuts.get(&(a, b)).is_some_and(|until| now < *until);
+            if is_cut || !is_well(a) || !is_well(b) {
                 self.unlink(a, b);
             } else if self.is_linked(a, b) {
                 self.send(a, b);

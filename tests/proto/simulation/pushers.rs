@@ -33,7 +33,7 @@ const REMEMBERED: usize = 1_024;
 #[derive(Debug)]
 pub(super) struct ClientRun {
     name: u64,
-    /// True if its pushes are numbered, false if they have arbitrary names.
+    /// True if its pushes are numbered, false if they are calls or have arbitrary names.
     counted: bool,
     next: u64,
     /// The unacknowledged pushes, in the order in which they are sent.
@@ -67,9 +67,12 @@ impl ClientRun {
     }
 
     fn key(&self, number: u64) -> PushKey {
-        match self.counted {
-            true => PushKey::Counted { epoch: self.name, number },
-            false => PushKey::Named(format!("{:x} no. {number}", self.name).into()),
+        if self.counted {
+            PushKey::Counted { epoch: self.name, number }
+        } else if self.name.is_multiple_of(4) {
+            PushKey::Named(format!("{:x} no. {number}", self.name).into())
+        } else {
+            PushKey::Named(format!("ask:{:016x}.{number}", self.name).into())
         }
     }
 
