@@ -49,6 +49,9 @@ struct Connection {
     cut: CancellationToken,
     /// Cancelled if only the device learns of that end.
     abandoned: CancellationToken,
+    /// Cancelled once all that the node sends is lost.
+    #[cfg_attr(not(feature = "live"), allow(dead_code, reason = "only a test of calls needs it"))]
+    deafened: CancellationToken,
 }
 
 impl State {
@@ -81,18 +84,32 @@ impl Uplink {
         }
         let cut = CancellationToken::new();
         let abandoned = CancellationToken::new();
+        let deafened = CancellationToken::new();
         state.open.retain(|connection| !connection.cut.is_cancelled());
-        state.open.push(Connection { node, cut: cut.clone(), abandoned: abandoned.clone() });
+        state.open.push(Connection {
+            node,
+            cut: cut.clone(),
+            abandoned: abandoned.clone(),
+            deafened: deafened.clone(),
+        });
         state.dialed.insert(node);
         let uplink = self.clone();
         crate::spawn(async move {
-            let (from_near, to_near) = split(near);
+            let (from_near, mut to_near) = split(near);
             let (mut from_far, mut to_far) = split(far);
+            let from_node = &mut from_far;
+            let carrier = &uplink;
+            let incoming = async move {
+                let carried = carrier.carry(node, &mut *from_node, &mut to_near);
+                if deafened.run_until_cancelled(carried).await.is_none() {
+                    let _ = copy(from_node, &mut sink()).await;
+                }
+            };
             tokio::select! {
                 biased;
                 () = cut.cancelled() => {}
                 _ = uplink.carry(node, from_near, &mut to_far) => {}
-                _ = uplink.carry(node, &mut from_far, to_near) => {}
+                () = incoming => {}
             }
             cut.cancel();
             if abandoned.is_cancelled() {
@@ -143,6 +160,14 @@ impl Uplink {
         for connection in state.open.extract_if(.., |connection| connection.node == node) {
             connection.abandoned.cancel();
             connection.cut.cancel();
+        }
+    }
+
+    /// Loses all that the nodes send on the open connections from now on.
+    #[cfg(feature = "live")]
+    pub(crate) fn lose_incoming(&self) {
+        for connection in &self.state.lock().unwrap().open {
+            connection.deafened.cancel();
         }
     }
 

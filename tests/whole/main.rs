@@ -60,6 +60,8 @@ mod queues;
 mod reader;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod record;
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
+mod resent_calls;
 mod silence;
 #[cfg(feature = "client")]
 mod soon;
