@@ -228,6 +228,11 @@ impl Entry {
         !self.private_recipients().is_empty()
     }
 
+    /// Returns whether the entry counts towards the limits of a history. A gap or a private message displaces nothing.
+    pub(in crate::proto) fn counts_in_history(&self) -> bool {
+        !self.is_private() && !self.is_gap()
+    }
+
     /// Returns the sessions of a [private](Self::is_private) message, and none for any other.
     pub(in crate::proto) fn private_recipients(&self) -> &[SessionId] {
         match self.original.as_deref().map_or(&self.to, |(to, _)| to) {

@@ -117,6 +117,26 @@ fn a_key_names_one_event_of_each_name_and_audience() {
     assert_eq!(heard_after_call(Channel::new(anyone).on("go", go)), ["11 21 1 32", "11 21 32"]);
 }
 
+#[test]
+fn gaps_displace_no_last_value() {
+    async fn go(State(runs): State<Runs>, room: Topic, caller: Caller) -> Result {
+        let run = runs.next();
+        room.emit(LINE, 7).await?;
+        for _ in 0..10 {
+            caller.emit(LINE, run).await?;
+        }
+        Ok(retry_first(run)?)
+    }
+    let cluster = cluster_with(Channel::new(anyone).on("go", go).last_value());
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        ana.subscribe("/room").await.unwrap().call::<()>("go", ()).await.unwrap();
+        sleep(20 * SECOND).await;
+        let bob = cluster.connect(1, "/live").await.unwrap();
+        assert_eq!(heard(&mut bob.subscribe("/room").await.unwrap().on(LINE)).await, "7");
+    });
+}
+
 #[tokio::test]
 async fn a_post_that_runs_again_repeats_no_event_and_a_warning_names_its_handler() {
     let place = Place::new("live-second-run");

@@ -212,7 +212,7 @@ impl TopicLog {
             bytes += entry.cost();
             bytes <= self.history.bytes
         };
-        let public = self.sorted().into_iter().filter(|entry| !entry.is_private());
+        let public = self.sorted().into_iter().filter(|entry| entry.counts_in_history());
         let kept = public.rev().take(self.history.messages).take_while(fits);
         kept.last().map(|entry| entry.rank())
     }

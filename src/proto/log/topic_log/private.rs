@@ -2,6 +2,7 @@
 //!
 //! They use only the room that the messages for everybody leave. Beyond that they go first, also from the middle of
 //! the log. One that its recipients have is *removed*: unlike a drop, that gives no other reader a gap.
+//! Entries that stand for gaps share that room, but stay until the log needs it.
 
 use std::{
     collections::VecDeque,
@@ -31,7 +32,7 @@ pub(super) struct PrivateShare {
 impl PrivateShare {
     /// Counts the entry that is now at `index`.
     pub(super) fn add(&mut self, index: usize, entry: &Entry) {
-        if entry.is_private() {
+        if !entry.counts_in_history() {
             self.messages += 1;
             self.bytes += entry.cost();
             self.search_from = self.search_from.min(index);
@@ -41,7 +42,7 @@ impl PrivateShare {
     /// Stops counting the entry that was at `index`.
     pub(super) fn subtract(&mut self, index: usize, entry: &Entry) {
         self.search_from -= usize::from(index < self.search_from);
-        if entry.is_private() {
+        if !entry.counts_in_history() {
             self.messages -= 1;
             self.bytes -= entry.cost();
         }
@@ -185,6 +186,7 @@ impl TopicLog {
         if self.history.messages == 0 || self.private.messages == 0 {
             return None;
         }
-        (self.private.search_from..self.len()).find(|&index| self.entries[index].1.is_private())
+        (self.private.search_from..self.len())
+            .find(|&index| !self.entries[index].1.counts_in_history())
     }
 }
