@@ -149,7 +149,7 @@ mutate 'a reader passes what lies behind a leave for good' readers/attachment/re
   's/self\.log\.leave_out\(&next\);/let _ = self.log.take(&next, &topic.name);/' \
   a_session_that_rejoins_before_it_departs_misses_nothing
 mutate 'a reader gives what lies behind a leave' readers/attachment/reader.rs \
-  's/if !until\.covers\(entry\.place\(\)\) \{/if false {/'
+  's/!until\.covers\(entry\.place\(\)\)/false \&\& $&/'
 mutate 'a report is applied before what it speaks of' core/reports.rs \
   's/self\.replica\.missing\(&report\.as_of\)/$&.filter(|_| false)/'
 mutate 'a report speaks of sessions its sender did not know' progress.rs \
