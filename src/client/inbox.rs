@@ -142,10 +142,10 @@ impl ReceiveQueue {
                     self.deliver_state_event(gap);
                 }
             }
-            _ => return self.handle_frame(frame),
+            _ => return self.handle_frame(frame, has_subscribed),
         }
         if has_subscribed {
-            self.handle_frame(frame);
+            self.handle_frame(frame, has_subscribed);
         }
     }
 
@@ -164,15 +164,19 @@ impl ReceiveQueue {
     ///
     /// If a topic keeps only its last value, a value that is older than the one already received is recorded as
     /// seen, but not queued.
-    fn handle_frame(&mut self, frame: FromNode) {
+    fn handle_frame(&mut self, frame: FromNode, has_subscribed: bool) {
         match frame {
             FromNode::Message { id, topic, cause, order: Some(order), is_value: true, .. }
                 if !self.seen.try_record_value(&topic, order) =>
             {
                 self.seen.record(&topic, id, cause);
             }
-            FromNode::Message { id, topic, cause, message, order, .. } => {
-                self.handle_message(Received { id, topic, message, order }, cause);
+            FromNode::Message { id, topic, cause, message, order, is_value, .. } => {
+                let received = Received { id, topic, message, order };
+                if is_value && has_subscribed {
+                    self.listeners.keep_value(received.clone());
+                }
+                self.handle_message(received, cause);
             }
             FromNode::Fleeting { topic, message, sender } => {
                 let event = Event::Fleeting { topic, message };

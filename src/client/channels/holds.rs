@@ -26,8 +26,9 @@ pub(super) struct Holds {
 
 impl Holds {
     pub(super) fn add(&mut self, holder: Holder) -> Hold {
+        let is_first = self.subscribers + self.states == 0;
         *self.count_of(holder) += 1;
-        Hold { on: Arc::clone(&self.identity), holder, is_released: Arc::default() }
+        Hold { on: Arc::clone(&self.identity), holder, is_first, is_released: Arc::default() }
     }
 
     pub(super) fn end(&self, refusal: Refusal) {
@@ -51,6 +52,8 @@ impl Holds {
 pub(in crate::client) struct Hold {
     on: Arc<OnceLock<Refusal>>,
     holder: Holder,
+    /// True if the channel has begun with this hold.
+    pub(in crate::client) is_first: bool,
     is_released: Arc<AtomicBool>,
 }
 

@@ -31,6 +31,8 @@ pub(super) struct Listeners {
     by_channel: BTreeMap<String, Vec<ListenerEntry>>,
     /// The events that have no listener, by channel, while [`is_buffering`](Self::is_buffering) is true.
     buffered: BTreeMap<String, Queue>,
+    /// The last value of each channel that keeps one. The node sends it only for the first subscription.
+    values: BTreeMap<String, Event>,
     last_id: u64,
     /// True once the application has made a call, or has listened.
     pub(super) routes_by_event_name: bool,
@@ -123,6 +125,12 @@ impl ReceiveQueue {
         let mut queue = Queue::default();
         if hold.is_active() {
             queue = self.take_earlier_events(channel, selector);
+            if let Some(value) = self.listeners.values.get(channel).filter(|_| !hold.is_first)
+                && selector.is_match(value, named(value).as_ref())
+                && queue.events.iter().all(|queued| queued.event != *value)
+            {
+                queue.push(value.clone().into(), Self::READ_AHEAD);
+            }
         }
         let entry = ListenerEntry { listener: Some(id), selector, hold: hold.clone(), queue };
         self.listeners.by_channel.entry(channel.to_owned()).or_default().push(entry);
@@ -164,6 +172,7 @@ impl ReceiveQueue {
         self.seen.forget(topic);
         let channel = name_of(topic);
         self.listeners.buffered.remove(channel);
+        self.listeners.values.remove(channel);
         for item in &mut self.unread {
             item.is_stale |= channel_of(&item.event) == Some(channel);
         }
@@ -305,6 +314,11 @@ impl Listeners {
         is_taken
     }
 
+    /// Keeps a channel's last value for its later subscribers.
+    pub(super) fn keep_value(&mut self, value: Received) {
+        self.values.insert(name_of(&value.topic).to_owned(), Event::Message(value));
+    }
+
     /// Buffers a counted event that has no listener.
     pub(super) fn buffer(&mut self, event: Event) {
         let channel = channel_of(&event).unwrap_or(NEWS).to_owned();
@@ -314,6 +328,7 @@ impl Listeners {
     /// Drops the events of the user before. Each listener gets a gap.
     pub(super) fn clear(&mut self) {
         self.buffered.clear();
+        self.values.clear();
         for entry in self.by_channel.values_mut().flatten() {
             entry.queue = Queue {
                 has_dropped_events: entry.selector != EventSelector::Presence,

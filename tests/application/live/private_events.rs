@@ -167,3 +167,19 @@ fn private_events_do_not_wait_for_a_slow_reader_of_the_others() {
         }
     });
 }
+
+#[test]
+fn a_second_channel_of_one_client_gets_the_last_value() {
+    let cluster = start();
+    cluster.run(async {
+        let ana = connect(&cluster, 0).await;
+        let first = ana.subscribe("/value").await.unwrap();
+        let mut prices = first.on(PRICE);
+        cluster.topic(0, "/value").unwrap().emit(PRICE, 7).await.unwrap();
+        first.call::<()>("receipts", (5, 1)).await.unwrap();
+        assert_eq!(prices.next().await.unwrap().data, 7);
+
+        assert_eq!(first_prices(&ana, "/value").await, [7]);
+        assert!(timeout(TRIMMED, prices.next()).await.is_err());
+    });
+}
