@@ -82,9 +82,18 @@ impl Message {
         }
     }
 
-    /// Returns a hash of the content, by which this process can tell two messages apart.
+    /// Returns a hash of the content. Snapshots carry it, so all versions must derive the same one.
     pub(crate) fn checksum(&self) -> u64 {
-        std::hash::BuildHasher::hash_one(&rustc_hash::FxBuildHasher, self.as_bytes())
+        let step = |hash: u64, word: u64| {
+            let product = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            product ^ (product >> 32)
+        };
+        let (words, rest) = self.as_bytes().as_chunks();
+        let mut hash = step(0, self.len() as u64);
+        for word in words {
+            hash = step(hash, u64::from_le_bytes(*word));
+        }
+        rest.iter().fold(hash, |hash, byte| step(hash, u64::from(*byte)))
     }
 
     /// Returns whether this is a text message.

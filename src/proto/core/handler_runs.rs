@@ -65,7 +65,7 @@ impl Core {
         if let Some(earlier) = push.events.get(cause.index) {
             return Some(earlier.checksum != message.checksum());
         }
-        // A snapshot has only the id.
+        // A snapshot may have only the id.
         let id = *push.effects.get(&cause.index)?;
         let earlier = self.replica.topics().by_name(topic).and_then(|topic| topic.log.find(id));
         Some(earlier.is_none_or(|earlier| earlier.message().as_bytes() != message.as_bytes()))

@@ -110,6 +110,33 @@ impl OpenPush {
         }
     }
 
+    /// Adds the effects that another node knows. `events` describes some of them.
+    pub(in crate::proto) fn add_effects(
+        &mut self,
+        effects: &BTreeMap<u32, MessageId>,
+        events: &EarlierEvents,
+    ) {
+        for (&index, &id) in effects {
+            if let Some(event) = events.get(index) {
+                self.add_event(index, *event);
+            }
+            self.effects.entry(index).or_insert(id);
+        }
+    }
+
+    fn add_event(&mut self, index: u32, event: EarlierEvent) {
+        if self.effects.contains_key(&index) {
+            return;
+        }
+        // An event has no number among its kind if a snapshot has brought earlier ones, without their kinds.
+        let earlier = self.effects.len() - self.effects.range(Answer::Nothing.index()..).count();
+        if !self.facts.numbers_by_kind && self.events.counted() == earlier {
+            self.events.count(index, event.kind);
+        }
+        self.events.insert(index, event);
+        self.effects.insert(index, event.id);
+    }
+
     /// Returns whether this is a client's request about its channels, which no handler receives.
     pub(crate) fn is_request(&self) -> bool {
         self.message.as_bytes().starts_with(REQUEST) && self.key.is_question()
@@ -188,15 +215,10 @@ impl Inbox {
     /// Does the same as [`note`](Self::note), and remembers the kind and the data of an event.
     pub(in crate::proto) fn note_entry(&mut self, cause: &Cause, entry: &Entry) {
         let push = self.find_mut(&cause.key).filter(|_| cause.as_answer().is_none());
-        if let Some(push) = push.filter(|push| !push.effects.contains_key(&cause.index)) {
+        if let Some(push) = push {
             let kind = EventKind::of(entry.topic(), entry.to(), entry.message());
             let checksum = entry.message().checksum();
-            push.events.insert(cause.index, EarlierEvent { id: entry.id(), kind, checksum });
-            // An event has no number among its kind if a snapshot has brought earlier ones, without their kinds.
-            let events = push.effects.len() - push.effects.range(Answer::Nothing.index()..).count();
-            if !push.facts.numbers_by_kind && push.events.counted() == events {
-                push.events.count(cause.index, kind);
-            }
+            push.add_event(cause.index, EarlierEvent { id: entry.id(), kind, checksum });
         }
         self.note(cause, entry.id());
     }
@@ -351,7 +373,7 @@ impl Inbox {
         for remote in open {
             let is_done = known_here(remote.id) || self.has(&remote.key, now);
             match self.find_mut(&remote.key) {
-                Some(local) => local.effects.extend(remote.effects),
+                Some(local) => local.add_effects(&remote.effects, &remote.events),
                 None if is_done => {}
                 None => self.insert(remote),
             }

@@ -106,7 +106,7 @@ impl Numbering {
     }
 }
 
-/// The events that the runs of one call have published. It lacks those that this node knows only from a snapshot.
+/// The events that the runs of one call have published. It lacks those from the snapshot of an earlier version.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct EarlierEvents {
     by_index: InlineMap<u32, EarlierEvent>,
@@ -147,7 +147,7 @@ pub(in crate::proto) struct EarlierEvent {
 
 /// A hash of an event's topic, recipients and name. All versions must derive the same one.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::proto) struct EventKind(u64);
+pub(in crate::proto) struct EventKind(pub(in crate::proto) u64);
 
 impl EventKind {
     pub(in crate::proto) fn of(topic: &TopicName, to: &Recipients, message: &Message) -> Self {
@@ -234,6 +234,8 @@ mod tests {
     fn an_event_has_the_released_index() {
         let index = kind("/chat", r#"["said","hello"]"#).index(1, 0);
         assert_eq!(index.to_string(), derived::text("event index"));
+        let checksum = Message::text("hello, world").checksum();
+        assert_eq!(format!("{checksum:016x}"), derived::text("checksum"));
     }
 
     #[test]

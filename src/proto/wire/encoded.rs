@@ -10,8 +10,8 @@ use crate::{
     id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        Choice, Dismissal, Dismissed, Fleeting, Op, Position, Post, Posted, PushFacts, Recipients,
-        Released, SessionState, Tick, Time, progress::Report,
+        Choice, Dismissal, Dismissed, Fleeting, Op, OpenPush, Position, Post, Posted, PushFacts,
+        Recipients, Released, SessionState, Tick, Time, progress::Report,
     },
 };
 
@@ -242,7 +242,7 @@ impl Encoded {
             }
             SnapshotPart::Push { session, push } => {
                 let fields = (session, &push.key, push.id, &push.effects);
-                head(kind::SNAPSHOT_PUSH).array(&fields).push(&push.message, push.facts)
+                head(kind::SNAPSHOT_PUSH).array(&fields).open_push(push)
             }
             SnapshotPart::Message { topic, entry } => {
                 let kept = (entry.time, entry.age, entry.is_past, entry.original.is_some());
@@ -550,6 +550,20 @@ impl Head {
     /// Ends a frame whose payload is a pushed message.
     fn push(self, message: &Message, facts: PushFacts) -> Encoded {
         self.message_and_array(message, facts.bits().map(|bits| (bits,)))
+    }
+
+    /// Ends the frame of an open push, with the kind and the checksum of each event if the header has room for them.
+    fn open_push(self, push: &OpenPush) -> Encoded {
+        const MAX_EVENTS: usize = 8_192;
+        let describe = |&index: &u32| {
+            push.events.get(index).map(|event| (index, event.kind.0, event.checksum))
+        };
+        let events: Vec<_> = push.effects.keys().filter_map(describe).collect();
+        if events.is_empty() || push.effects.len() > MAX_EVENTS {
+            return self.push(&push.message, push.facts);
+        }
+        let facts = (push.facts.bits().unwrap_or(0),);
+        self.array(&push.message.trace()).array(&facts).array(&events).content(&push.message)
     }
 
     /// Ends a frame whose payload is a message. `further` follows the trace, so a missing trace is then written as nil.

@@ -4,7 +4,7 @@
 //! send. A message's *cause* is the push whose handler published it, or the idempotency key that the application gave
 //! it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
 use serde::Deserialize;
@@ -19,7 +19,9 @@ use crate::{
     proto::{
         Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, HandledKeys, InboxMemory,
         Mark, Op, OpenPush, Position, Post, Posted, PushFacts, Released, Tick, Time,
-        progress::Report, pushing::outcomes::KeptAnswer,
+        progress::Report,
+        pushing::outcomes::KeptAnswer,
+        pushing::repeats::{EarlierEvent, EarlierEvents, EventKind},
     },
 };
 
@@ -365,7 +367,8 @@ fn read_part(
         kind::SNAPSHOT_PUSH => {
             let (session, key, id, effects) = header.read()?;
             let (message, facts) = read_pushed(header, payload, is_text)?;
-            let push = OpenPush { facts, effects, ..OpenPush::new(key, id, message) };
+            let mut push = OpenPush { facts, ..OpenPush::new(key, id, message) };
+            push.add_effects(&effects, &read_events(header, &effects));
             SnapshotPart::Push { session, push }
         }
         _ => read_message_part(header, payload, is_text)?,
@@ -432,6 +435,17 @@ fn read_pushed(
     let (message, bits) = read_message_and_array(header, payload, is_text)?;
     let (bits,) = bits.unwrap_or_default();
     Ok((message, PushFacts::from_bits(bits)))
+}
+
+/// Reads the kinds and checksums of an open push's `effects`. Earlier versions write none.
+fn read_events(header: &mut Header<'_>, effects: &BTreeMap<u32, MessageId>) -> EarlierEvents {
+    let mut events = EarlierEvents::default();
+    for (index, kind, checksum) in header.read_optional::<Vec<_>>().unwrap_or_default() {
+        if let Some(&id) = effects.get(&index) {
+            events.insert(index, EarlierEvent { id, kind: EventKind(kind), checksum });
+        }
+    }
+    events
 }
 
 /// Decodes a fleeting message, with its sender if the frame names one.

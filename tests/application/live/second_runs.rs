@@ -137,6 +137,30 @@ fn gaps_displace_no_last_value() {
     });
 }
 
+#[test]
+fn a_node_that_knows_a_dropped_event_from_a_checkpoint_reports_no_false_gap() {
+    async fn go(room: Topic) -> Result {
+        room.emit(LINE, 1).await?;
+        sleep(24 * SECOND).await;
+        Ok(room.emit(LINE, 2).await?)
+    }
+    let app = App::new().channel("/room", Channel::new(anyone).on("go", go));
+    let cluster = Cluster::builder(1).nodes(1).stores(true).mount(app).start().unwrap();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let room = ana.subscribe("/room").await.unwrap();
+        let mut lines = room.on(LINE);
+        let restarts = async {
+            for _ in 0..2 {
+                sleep(20 * SECOND).await;
+                cluster.restart(0);
+            }
+        };
+        tokio::join!(room.call::<()>("go", ()), restarts).0.unwrap();
+        assert_eq!(heard(&mut lines).await, "1 2");
+    });
+}
+
 #[tokio::test]
 async fn a_post_that_runs_again_repeats_no_event_and_a_warning_names_its_handler() {
     let place = Place::new("live-second-run");
