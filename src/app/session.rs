@@ -211,6 +211,7 @@ impl Session {
                 }
             })
         })?;
+        hub.warn_of_other_data(&topic);
         Ok(Receipt::new(id, Arc::clone(hub)))
     }
 

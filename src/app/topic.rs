@@ -390,6 +390,7 @@ impl Topic {
                 }
             })
         })?;
+        self.hub.warn_of_other_data(&self.name);
         Ok(Receipt::new(id, Arc::clone(&self.hub)))
     }
 }

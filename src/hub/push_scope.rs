@@ -56,6 +56,8 @@ pub(crate) struct CurrentCall {
     /// `None` if the call is not stored.
     push: Option<(PushKey, PushScope)>,
     run: RefCell<HandlerRun>,
+    /// The route of the running handler, and its name in a channel.
+    handler: RefCell<Option<(Arc<str>, Option<&'static str>)>>,
     /// True while the client waits for an answer that only its session can carry.
     awaits_answer: Cell<bool>,
     /// The dismissals that would have ended that session. They are carried out when this is dropped.
@@ -75,6 +77,7 @@ impl CurrentCall {
             push: Some((key.clone(), scope)),
             run: HandlerRun::of_push(session, key.clone(), facts).into(),
             awaits_answer: key.is_question().into(),
+            handler: RefCell::default(),
             dismissals: RefCell::default(),
         }
     }
@@ -86,6 +89,7 @@ impl CurrentCall {
             push: None,
             run: HandlerRun::unstored().into(),
             awaits_answer: awaits_answer.into(),
+            handler: RefCell::default(),
             dismissals: RefCell::default(),
         }
     }
@@ -93,6 +97,11 @@ impl CurrentCall {
     /// Makes this the current call of `handler`, which must also send the answer.
     pub(crate) fn during<F: Future>(self, handler: F) -> impl Future<Output = F::Output> {
         CALL.scope(self, handler)
+    }
+
+    /// Records which handler runs the current call, for warnings.
+    pub(crate) fn set_handler(route: &Arc<str>, name: Option<&'static str>) {
+        let _ = CALL.try_with(|call| call.handler.replace(Some((Arc::clone(route), name))));
     }
 
     /// Changes the run of the current call, if there is one.
@@ -138,17 +147,18 @@ impl Hub {
         })
     }
 
-    /// Warns if the current run of `handler` has caused a gap, by repeating an event with other data.
-    pub(crate) fn warn_of_other_data(&self, handler: impl std::fmt::Display) {
-        if let Some(topic) = CurrentCall::with_run(|run| run.gap_in.take()).flatten() {
-            // The name of a private topic has the session's secret id.
-            let topic = topic.private_session().map_or(topic.as_str(), |_| "that of a session");
-            self.warnings().note(
-                Incident::SecondRun,
-                handler,
-                format_args!("the topic is {topic}"),
-            );
+    /// Warns if the current call has just caused a gap in `topic`, by repeating an event with other data.
+    pub(crate) fn warn_of_other_data(&self, topic: &TopicName) {
+        if CurrentCall::with_run(|run| std::mem::take(&mut run.has_new_gap)) != Some(true) {
+            return;
         }
+        let handler = match CALL.with(|call| call.handler.borrow().clone()).unwrap_or_default() {
+            (route, Some(name)) => format!("{name:?} of {route}"),
+            (route, None) => route.to_string(),
+        };
+        // The name of a private topic has the session's secret id.
+        let topic = topic.private_session().map_or(topic.as_str(), |_| "that of a session");
+        self.warnings().note(Incident::SecondRun, handler, format_args!("the topic is {topic}"));
     }
 }
 

@@ -39,25 +39,25 @@ const MAX_DETAIL_CHARS: usize = 256;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Warnings(Arc<Mutex<BTreeMap<CountKey, Count>>>);
 
-/// What is counted together. Each of a node's own files has its own count, so that none hides another.
+/// What is counted together. Each of a node's own files and handlers has its own count, so that none hides another.
 #[derive(Debug, Eq, Ord, PartialEq, PartialOrd)]
 struct CountKey {
     incident: Incident,
-    file: Option<String>,
+    subject: Option<String>,
 }
 
 impl CountKey {
-    /// Returns the key under which an incident is counted. For an incident about a file, `who` is its path, and each
-    /// file is counted separately.
+    /// Returns the key under which an incident is counted. For an incident about a file or a handler, `who` names it.
     fn new(incident: Incident, who: impl Display) -> Self {
-        let is_file = matches!(
+        let is_separate = matches!(
             incident,
             Incident::CertificateExpiry
                 | Incident::LicenseFile
+                | Incident::SecondRun
                 | Incident::TlsFile
                 | Incident::TokenFile
         );
-        Self { incident, file: is_file.then(|| who.to_string()) }
+        Self { incident, subject: is_separate.then(|| who.to_string()) }
     }
 }
 

@@ -36,7 +36,7 @@ use crate::{
         session::Session,
     },
     base::{WarningLimiter, clock, logging::warn, message_of},
-    hub::{AnswerSlot, Call, current_question, show},
+    hub::{AnswerSlot, Call, CurrentCall, current_question, show},
     message::{Message, event::Named, refusal::code},
     proto::{Close, CloseCode, ShownBy},
 };
@@ -103,6 +103,7 @@ impl Handlers {
         slot: Option<AnswerSlot>,
     ) -> Result<(), Close> {
         let (handler, data) = self.find(&message).map_err(HandlerError::into_failed_call)?;
+        CurrentCall::set_handler(&self.pattern, Some(handler.info.name));
         Run { pattern: &self.pattern, handler, session, data, slot }.run_and_count().await
     }
 
@@ -155,7 +156,6 @@ impl Run<'_> {
         };
         let result = result
             .unwrap_or_else(|panic| Err(format!("it panicked: {}", message_of(&*panic)).into()));
-        self.session.hub().warn_of_other_data(format_args!("{:?} of {}", info.name, self.pattern));
         let Err(error) = result else {
             counts.ok.fetch_add(1, Relaxed);
             return Ok(());

@@ -255,9 +255,8 @@ impl BoundSession {
 
     /// Runs the handler once for a client's message.
     pub(super) async fn call_handler(&self, call: Call) -> Result<(), Close> {
-        let result = self.route.handler().call(&self.session, call).await;
-        self.session.hub().warn_of_other_data(&self.route.template);
-        result
+        CurrentCall::set_handler(&self.route.template, None);
+        self.route.handler().call(&self.session, call).await
     }
 
     /// Passes an event of the session, other than a message or a push, to the handler. Skips `Detached` and `Resumed`

@@ -54,7 +54,7 @@ impl Core {
         };
         if may_differ {
             self.publish_gap_to(topic, &to, now)?;
-            run.gap_in = Some(topic.clone());
+            run.has_new_gap = true;
         }
         Ok(id)
     }

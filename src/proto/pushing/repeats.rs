@@ -25,8 +25,8 @@ const NAME_WITHIN: usize = 256;
 pub(crate) struct HandlerRun {
     pub(in crate::proto) call: CallRecord,
     pub(in crate::proto) numbering: Numbering,
-    /// The topic of a repeat whose data has differed, until a warning names it.
-    pub(crate) gap_in: Option<TopicName>,
+    /// True if the data of a repeat has differed, until the node has warned of that.
+    pub(crate) has_new_gap: bool,
 }
 
 /// Where the events of a call's runs are recorded.
@@ -43,13 +43,13 @@ impl HandlerRun {
     pub(crate) fn of_push(session: SessionId, key: PushKey, facts: PushFacts) -> Self {
         let total = (!facts.numbers_by_kind).then_some(0);
         let numbering = Numbering { total, ..Numbering::default() };
-        Self { call: CallRecord::Push { session, key }, numbering, gap_in: None }
+        Self { call: CallRecord::Push { session, key }, numbering, has_new_gap: false }
     }
 
     /// Begins the first run of a call that is not stored.
     pub(crate) fn unstored() -> Self {
         let call = CallRecord::Local(EarlierEvents::default());
-        Self { call, numbering: Numbering::default(), gap_in: None }
+        Self { call, numbering: Numbering::default(), has_new_gap: false }
     }
 
     /// Begins the next run of a call that is not stored.
