@@ -601,7 +601,7 @@ impl Channel {
                 let is_outdated = self.needs_request;
                 self.phase = Phase::Open(Open {
                     session: Some(session),
-                    position,
+                    position: position.clone(),
                     start,
                     readonly,
                     is_outdated,
@@ -609,7 +609,7 @@ impl Channel {
                 });
                 self.forget(inbox);
                 if let Some(page) = page {
-                    self.deliver_history(&page, inbox);
+                    self.deliver_history(&page, &position, inbox);
                 }
             }
             Phase::Open(open) => {
@@ -632,7 +632,7 @@ impl Channel {
     }
 
     /// Delivers a channel's first page of history. Messages before the page's end count as duplicates afterwards.
-    fn deliver_history(&self, page: &OlderPage, inbox: &mut ReceiveQueue) {
+    fn deliver_history(&self, page: &OlderPage, position: &str, inbox: &mut ReceiveQueue) {
         let messages = inbox.accept_page(page.messages.iter().map(|frame| frame.get()));
         let topic = self.topic.as_ref().or_else(|| Some(&messages.first()?.topic));
         if let Some(topic) = topic.filter(|_| !self.is_joined) {
@@ -640,8 +640,16 @@ impl Channel {
                 inbox.seen.skip_to(topic, next);
             }
         }
+        let gap_in = topic.filter(|_| page.gap).cloned();
         for message in messages {
             inbox.queue_from_history(message);
+        }
+        if let Some(topic) = gap_in {
+            inbox.handle_event(Event::Gap {
+                topic,
+                from: page.start.clone(),
+                to: position.to_owned(),
+            });
         }
     }
 

@@ -53,6 +53,8 @@ pub struct Page {
     pub end: Position,
     /// Whether there are messages older than this page.
     pub older: Older,
+    /// True if messages are missing among these, because they were lost before they came to the topic.
+    pub has_gap: bool,
 }
 
 impl Topics {
@@ -110,7 +112,12 @@ impl Topics {
         } else {
             Older::None
         };
-        Page { entries, start, end, older }
+        let first = entries.first().filter(|_| has_older).map(|first| first.rank());
+        let has_gap = log.filter(|_| is_shown).into_iter().flat_map(|log| log.gaps()).any(|gap| {
+            let is_on_page = end.covers(gap.place()) && Some(gap.rank()) > first;
+            is_on_page && !expired.contains(&gap.id) && reader.includes(&gap.readers_of_gap())
+        });
+        Page { entries, start, end, older, has_gap }
     }
 }
 

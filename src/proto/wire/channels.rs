@@ -185,6 +185,9 @@ pub(crate) struct OlderPage {
     pub(crate) older: String,
     /// For each origin, the first id that is behind the page. A message before that id is not new to the client.
     pub(crate) next: Vec<String>,
+    /// True if messages are missing within the page.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) gap: bool,
 }
 
 impl Envelope {

@@ -104,6 +104,7 @@ fn fill(
         start: page.start.token(),
         older: name_of(page.older).to_owned(),
         next: next.collect(),
+        gap: page.has_gap,
     });
     outcome.position = outcome.position.map(|_| page.end.token());
     Ok(outcome)

@@ -161,6 +161,22 @@ fn a_node_that_knows_a_dropped_event_from_a_checkpoint_reports_no_false_gap() {
     });
 }
 
+#[test]
+fn a_latecomer_gets_the_gap_in_its_part_of_a_history() {
+    let room = Channel::new(anyone).on("go", skip_finished_lines).history(History::default());
+    let cluster = cluster_with(room);
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        ana.subscribe("/room").await.unwrap().call::<()>("go", ()).await.unwrap();
+        sleep(20 * SECOND).await;
+        for (asked, expected) in [(10, "1 3 gap"), (1, "3")] {
+            let bob = cluster.connect(1, "/live").await.unwrap();
+            let room = bob.subscribe("/room").history(asked).await.unwrap();
+            assert_eq!(heard(&mut room.on(LINE)).await, expected);
+        }
+    });
+}
+
 #[tokio::test]
 async fn a_post_that_runs_again_repeats_no_event_and_a_warning_names_its_handler() {
     let place = Place::new("live-second-run");

@@ -143,6 +143,12 @@ impl TopicLog {
         self.gone.lost.merge(&missed);
     }
 
+    /// Returns the entries of a history that stand for gaps.
+    pub(in crate::proto) fn gaps(&self) -> impl Iterator<Item = &Arc<Entry>> {
+        let first = self.oldest_private().unwrap_or_else(|| self.len());
+        self.entries.range(first..).map(|(_, entry)| entry).filter(|entry| entry.is_gap())
+    }
+
     /// Returns what is remembered of removed private messages, if there were any.
     pub(in crate::proto) fn removed(&self) -> Option<&Removed> {
         self.private.removed.as_deref()

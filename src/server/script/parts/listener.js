@@ -86,6 +86,7 @@ export class Listener {
    */
   begin(page, position, held) {
     const older = this.history > 0 ? page.messages.map((/** @type {any} */ frame) => ({ ...frame, history: true })) : [];
+    if (this.history > 0 && page.gap) older.push({ gap: this.name, from: page.start, to: position });
     this.start ??= this.history > 0 ? page.start : position;
     // The page covers a gap before its end, so this listener does not report that gap.
     this.#queue.push(...older, { next: page?.next ?? [] }, ...held.filter(({ gap }) => gap === undefined || page === undefined));
