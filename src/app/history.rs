@@ -99,6 +99,7 @@ impl History {
 pub(crate) struct Retention {
     history: Vec<(Pattern, History)>,
     last_value_patterns: Vec<Pattern>,
+    state_patterns: Vec<Pattern>,
     /// How long streams are kept, if not for the default time.
     pub(crate) stream_retention: Option<Duration>,
 }
@@ -140,11 +141,17 @@ impl Retention {
         Ok(())
     }
 
+    /// Adds topics with a shared state, whose notices of versions displace nothing. The gate reports an invalid pattern.
+    pub(crate) fn add_state(&mut self, pattern: &str) {
+        self.state_patterns.extend(pattern.parse::<Pattern>());
+    }
+
     /// Passes these rules to the core of a new node.
     pub(crate) fn apply(mut self, core: &mut Core, now: Instant) {
         let streams = format!("{STREAMS}*").parse().expect("the pattern of streams is valid");
         let kept_for = self.stream_retention.unwrap_or(KEPT.kept_for);
         self.history.insert(0, (streams, History { kept_for, ..KEPT }));
+        core.set_states(self.state_patterns);
         core.set_latest(self.last_value_patterns);
         core.set_history(self.history, now);
     }

@@ -251,6 +251,7 @@ impl BoundChannel {
             target.gate.limiter.prefer(pattern, rates)?;
         }
         if let Some(load) = &self.load {
+            target.retention.add_state(pattern);
             let version = self.version.as_ref();
             let version = version.map(|(every, load)| (*every, version_loader(self.loader(load))));
             target.gate.states.prefer(pattern, state_loader(self.loader(load)), version)?;

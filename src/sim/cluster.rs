@@ -350,6 +350,7 @@ impl Builder {
         F: Fn(Access) -> Fut + Clone + Send + Sync + 'static,
         Fut: Future<Output = Result<crate::Versioned, crate::HandlerError>> + Send + 'static,
     {
+        self.settings.retention.add_state(pattern);
         let own = pattern.to_owned();
         let add = move |gate: &mut Gate| {
             gate.states.add(&own, crate::app::state::state_loader(load.clone()))

@@ -44,6 +44,7 @@ impl Builder {
         Fut: Future<Output = Result<Versioned, HandlerError>> + Send + 'static,
     {
         self.shown.add("state", pattern);
+        self.retention.add_state(pattern);
         let added = self.gate.states.add(pattern, state_loader(load));
         self.check_state(pattern, added)
     }

@@ -70,6 +70,11 @@ impl Core {
         self.replica.topics_mut().set_latest(latest);
     }
 
+    /// Sets the topics that have a shared state, before any topic exists.
+    pub fn set_states(&mut self, patterns: Vec<Pattern>) {
+        self.replica.topics_mut().state_patterns = patterns;
+    }
+
     /// Returns a page of a topic's history as `reader` may see it: the newest kept messages before the position
     /// `before`, or the newest of all with `None`. The page has at most `at_most` messages, and about a mebibyte.
     pub fn history(

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::{
     id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, SortKey, TopicName},
     message::{Message, TraceContext},
-    proto::{Recipients, Time, position::PAST},
+    proto::{Recipients, Time, log::version::StateNotice, position::PAST},
 };
 
 /// One published message, shared by all its readers.
@@ -26,6 +26,8 @@ pub struct Entry {
     pub(in crate::proto) is_past: bool,
     /// True if the message is for all readers of a topic that keeps its last value.
     pub(in crate::proto) is_value: bool,
+    /// Set if the topic has a shared state, and the message only names its version.
+    pub(in crate::proto) notice: Option<StateNotice>,
     pub(in crate::proto) cause: Option<Cause>, // Its alignment needs no padding here.
     pub(in crate::proto) topic: TopicName,
     pub(in crate::proto) to: Recipients,
@@ -63,6 +65,7 @@ impl Entry {
             cause: None,
             is_past: false,
             is_value: false,
+            notice: None,
             original: None,
             first_encoding: OnceLock::new(),
             other_encodings: OnceLock::new(),
@@ -118,9 +121,9 @@ impl Entry {
 
     /// Returns a copy with other contents, which keeps the entry's place in the log.
     pub(in crate::proto) fn with(&self, to: Recipients, message: Message) -> Self {
-        let Self { time, age, is_past, is_value, .. } = *self;
+        let Self { time, age, is_past, is_value, notice, .. } = *self;
         let other = Self::new(self.id, self.topic.clone(), to, message);
-        Self { time, age, is_past, is_value, cause: self.cause.clone(), ..other }
+        Self { time, age, is_past, is_value, notice, cause: self.cause.clone(), ..other }
     }
 
     /// Returns whether this is an answer to which its node must add pages of history. Only such an answer names its
@@ -228,9 +231,9 @@ impl Entry {
         !self.private_recipients().is_empty()
     }
 
-    /// Returns whether the entry counts towards the limits of a history. A gap or a private message displaces nothing.
+    /// Returns whether the entry counts towards the limits of a history. Private messages, gaps and notices do not.
     pub(in crate::proto) fn counts_in_history(&self) -> bool {
-        !self.is_private() && !self.is_gap()
+        !self.is_private() && !self.is_gap() && self.notice.is_none()
     }
 
     /// Returns the sessions of a [private](Self::is_private) message, and none for any other.

@@ -84,13 +84,13 @@ impl Topics {
             .peekable();
         let has_last_value = self.has_last_value(topic);
         while let Some(private) =
-            earlier_entries.next_if(|entry| has_last_value && entry.is_private())
+            earlier_entries.next_if(|entry| has_last_value && !entry.counts_in_history())
         {
             end.retreat(private.place());
         }
         let mut start = end.clone();
         let earlier_entries =
-            earlier_entries.filter(|entry| !(has_last_value && entry.is_private()));
+            earlier_entries.filter(|entry| !has_last_value || entry.counts_in_history());
         // Without a history, a log keeps messages only for the sessions that were there at the time.
         let is_shown =
             reader == HistoryReader::Application || self.history_of(topic) != History::NONE;
@@ -134,8 +134,8 @@ fn select(latest_first: impl Iterator<Item = Arc<Entry>>, room: Room) -> (Vec<Ar
     let mut length = 0;
     let mut has_older = false;
     while let Some(entry) = latest_first.next_if(|_| for_public.is_left()) {
-        let is_within = for_all.try_take(&entry) || !entry.is_private();
-        let own_room = if entry.is_private() { &mut for_private } else { &mut for_public };
+        let is_within = for_all.try_take(&entry) || entry.counts_in_history();
+        let own_room = if entry.counts_in_history() { &mut for_public } else { &mut for_private };
         if own_room.try_take(&entry) {
             entries.push(entry);
         }

@@ -35,7 +35,7 @@ use crate::{
     message::Message,
     proto::{
         Accounting, DropCause, Ending, Entry, Position, Recipients, Tally, Threshold, Time,
-        explain::ledger::Ledger,
+        explain::ledger::Ledger, log::version::StateNotice,
     },
 };
 use cursors::Cursors;
@@ -79,6 +79,8 @@ pub struct TopicLog {
     /// How much is kept for later readers.
     pub(in crate::proto) history: History,
     pub(in crate::proto) has_last_value: bool,
+    /// True if the topic has a shared state.
+    pub(in crate::proto) has_state: bool,
     order: Order,
     /// The time after the latest message that has moved to the past.
     past_end: Seq,
@@ -101,6 +103,7 @@ impl TopicLog {
             limits,
             history,
             has_last_value: false,
+            has_state: false,
             order: Order::default(),
             past_end: Seq::FIRST,
             version: Default::default(),
@@ -117,7 +120,9 @@ impl TopicLog {
     ) {
         self.version.note(entry.message().as_bytes());
         let unshared = Arc::make_mut(&mut entry);
-        unshared.is_value = self.has_last_value && unshared.to.include_application();
+        unshared.notice = StateNotice::of(unshared.message.as_bytes()).filter(|_| self.has_state);
+        unshared.is_value =
+            self.has_last_value && unshared.to.include_application() && unshared.notice.is_none();
         self.track_order(unshared, now);
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());

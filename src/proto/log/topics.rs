@@ -63,6 +63,8 @@ pub struct Topics {
     history: Vec<(Pattern, History)>,
     /// The topics whose latest message each new reader gets.
     last_value_patterns: Vec<Pattern>,
+    /// The topics that have a shared state.
+    pub(in crate::proto) state_patterns: Vec<Pattern>,
     pub(in crate::proto) ledger: Ledger,
     forgotten: ForgottenTopics,
     /// The topics that are evicted first. A session that has joined since the last check may be missing here.
@@ -89,6 +91,7 @@ impl Topics {
             last_checked: None,
             history: Vec::new(),
             last_value_patterns: Vec::new(),
+            state_patterns: Vec::new(),
             ledger: Ledger::new(own),
             forgotten: ForgottenTopics::default(),
             idle_topics: IdleTopics::default(),
@@ -114,6 +117,8 @@ impl Topics {
     fn create(&mut self, name: &TopicName) -> TopicKey {
         let mut log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
         log.has_last_value = self.has_last_value(name);
+        log.has_state = log.history.messages > 0
+            && self.state_patterns.iter().any(|pattern| pattern.matches(name));
         let key = TopicKey(self.slots.insert(TopicState::new(name.clone(), log)));
         self.keys_by_name.insert(name.clone(), key);
         if name.private_session().is_none() {
@@ -311,6 +316,7 @@ impl Topics {
     ) {
         let (topic, ledger) = self.change(key);
         ledger.set_now(now);
+        topic.log.trim_notices(settled, stable, ledger);
         topic.log.trim_private(&topic.members, stable, now, ledger);
         topic.log.trim(settled, stable, now, ledger);
     }

@@ -26,6 +26,27 @@ impl HighestVersion {
     }
 }
 
+/// A message about a shared state that is no event. It replaces the earlier notices that are not greater.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(in crate::proto) enum StateNotice {
+    /// `{"version":N}`
+    Version,
+    /// `{"version":N,"reset":true}`
+    Reset,
+}
+
+impl StateNotice {
+    pub(super) fn of(message: &[u8]) -> Option<Self> {
+        let rest = HighestVersion::after_field_name(message)?.iter().take(96);
+        let rest = rest.filter(|byte| !b" \t\r\n:".contains(byte));
+        let rest = rest.skip_while(|byte| byte.is_ascii_digit());
+        if rest.clone().eq(b"}") {
+            return Some(Self::Version);
+        }
+        rest.eq(br#","reset"true}"#).then_some(Self::Reset)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

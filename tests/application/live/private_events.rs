@@ -183,3 +183,25 @@ fn a_second_channel_of_one_client_gets_the_last_value() {
         assert!(timeout(TRIMMED, prices.next()).await.is_err());
     });
 }
+
+#[test]
+fn the_notices_of_a_shared_state_displace_nothing_and_do_not_pile_up() {
+    let channel = || Channel::new(anyone).load(async || Ok(Versioned::new(1, 0)));
+    let app = App::new()
+        .channel("/value", channel().last_value())
+        .channel("/history", channel().history(History { messages: 3, ..History::default() }));
+    let cluster = Cluster::builder(1).nodes(1).mount(app).start().unwrap();
+    cluster.run(async {
+        for name in ["/value", "/history"] {
+            let topic = cluster.topic(0, name).unwrap();
+            topic.emit(PRICE, 7).await.unwrap();
+            for _ in 0..10 {
+                topic.invalidate().await.unwrap();
+                topic.publish_version(1).await.unwrap();
+            }
+            sleep(TRIMMED).await;
+            assert_eq!(topic.accounting().stored.pending, 3, "{name}");
+            assert_eq!(first_prices(&connect(&cluster, 0).await, name).await, [7], "{name}");
+        }
+    });
+}

@@ -254,7 +254,7 @@ impl TopicLog {
         if !self.has_last_value {
             return None;
         }
-        let is_value = |entry: &Arc<Entry>| !entry.is_private() && entry.to.include(session);
+        let is_value = |entry: &Arc<Entry>| entry.counts_in_history() && entry.to.include(session);
         self.latest_first().filter(is_value).find_map(|latest| {
             let is_latest = |entry: &&Arc<Entry>| entry.id == latest.id && !entry.to.are_none();
             let is_duplicate =

@@ -2,7 +2,7 @@
 //!
 //! They use only the room that the messages for everybody leave. Beyond that they go first, also from the middle of
 //! the log. One that its recipients have is *removed*: unlike a drop, that gives no other reader a gap.
-//! Entries that stand for gaps share that room, but stay until the log needs it.
+//! Entries that stand for gaps share that room, but stay until the log needs it. So do the latest notices of a state.
 
 use std::{
     collections::VecDeque,
@@ -13,7 +13,7 @@ use std::{
 use super::TopicLog;
 use crate::{
     id::{MessageId, NodeId, SessionId},
-    proto::{Ending, Entry, Membership, Position, SharedMap, explain::ledger::Ledger},
+    proto::{Ending, Entry, Membership, Position, Recipients, SharedMap, explain::ledger::Ledger},
 };
 
 /// How many recipients of removed messages a log remembers. At the limit, the earliest is forgotten.
@@ -80,7 +80,6 @@ impl Removed {
     }
 
     fn add(&mut self, new: Recipient) {
-        self.end.pass(new.place);
         self.latest.retain(|old| {
             old.session != new.session
                 || old.place.origin != new.place.origin
@@ -133,6 +132,28 @@ impl TopicLog {
         }
     }
 
+    /// Removes the notices of a shared state that all sessions and nodes have, if a later one replaces them.
+    pub(in crate::proto) fn trim_notices(
+        &mut self,
+        settled: Option<&Position>,
+        stable: &Position,
+        ledger: &mut Ledger,
+    ) {
+        let Some(first) = self.has_state.then(|| self.oldest_private()).flatten() else { return };
+        let mut later = None;
+        for index in (first..self.len()).rev() {
+            let (_, entry) = &self.entries[index];
+            let is_replaced = entry.notice.is_some() && entry.notice <= later;
+            later = later.max(entry.notice.filter(|_| entry.to == Recipients::Everyone));
+            if is_replaced
+                && settled.is_none_or(|settled| settled.covers(entry.place()))
+                && (entry.is_past || stable.covers(entry.id))
+            {
+                self.remove_private(index, |_| true, ledger);
+            }
+        }
+    }
+
     /// Handles a session that reads from `from` on, and that this node learns of only now. The messages that were
     /// removed without waiting for it now count as lost, so it gets a gap.
     pub(in crate::proto) fn handle_late_recipient(&mut self, session: SessionId, from: &Position) {
@@ -163,6 +184,7 @@ impl TopicLog {
     ) {
         let Some((entry, _)) = self.end_at(index, Ending::Acknowledged, ledger) else { return };
         let removed = self.private.removed.get_or_insert_default();
+        removed.end.pass(entry.place());
         for &session in entry.private_recipients() {
             let was_member = is_member(&session);
             removed.add(Recipient { session, place: entry.place(), was_member });
