@@ -101,6 +101,7 @@ pub(crate) use self::{
         AccessNews, BoundHandler, Call, EventReceivers, HandlerCall, HandlerFault, Handlers,
         Mailbox, MailboxFull,
     },
+    missed_ends::MissedEnd,
     push_scope::{
         AnswerSlot, CurrentCall, PushScope, current_push, current_question, set_answered,
     },

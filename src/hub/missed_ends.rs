@@ -63,6 +63,24 @@ impl MissedEnds {
 }
 
 impl Hub {
+    /// Waits for the end of a session that a call of its own has dismissed. Returns `None` for any other session.
+    ///
+    /// This is for a client that no longer has a credential, so answers with data are left out.
+    pub(crate) async fn end_by_own_call(&self, session: SessionId) -> Option<MissedEnd> {
+        if !self.read(|core| core.is_spared(session)) {
+            return None;
+        }
+        let is_over = || {
+            self.read(|core| {
+                core.replica().session(session).is_none() || core.replica().is_ended(session)
+            })
+        };
+        tokio::time::timeout(KEPT_FOR, self.until(is_over)).await.ok()?;
+        let mut end = self.locked(|state| state.missed_ends.find(session, state.now).cloned())?;
+        end.news.retain(|entry| entry.message().is_empty());
+        Some(end)
+    }
+
     /// Returns the outcome of a push that was answered just before the application ended its session.
     #[cfg(feature = "grpc")]
     pub(crate) fn last_outcome(

@@ -104,6 +104,11 @@ impl CurrentCall {
         let _ = CALL.try_with(|call| call.handler.replace(Some((Arc::clone(route), name))));
     }
 
+    /// Returns whether the current call has dismissed its own session.
+    pub(crate) fn has_dismissed_caller() -> bool {
+        CALL.try_with(|call| !call.dismissals.borrow().is_empty()).unwrap_or(false)
+    }
+
     /// Changes the run of the current call, if there is one.
     pub(crate) fn with_run<T>(change: impl FnOnce(&mut HandlerRun) -> T) -> Option<T> {
         CALL.try_with(|call| change(&mut call.run.borrow_mut())).ok()

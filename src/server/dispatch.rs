@@ -228,7 +228,13 @@ impl Server {
         let mut negotiation = Negotiation::read(&parts.uri, &parts.headers)?;
         let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
         let pending_connect = is_connecting.then(|| self.pending_connects.enter(clock::now()));
-        let requester = self.identify(parts, Some(path), app_headers).await?;
+        let requester = match self.identify(parts, Some(path), app_headers).await {
+            Ok(requester) => requester,
+            Err(denial) => {
+                let end = Box::pin(self.answer_signed_out(parts, &negotiation, path)).await;
+                return end.ok_or_else(|| denial.into());
+            }
+        };
         negotiation.holder = requester.holder().clone();
         if let Some(session) = negotiation.tracking_id.session()
             && !attaching::try_catch_up_for(&self.hub, &self.tasks, session).await

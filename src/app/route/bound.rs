@@ -38,7 +38,7 @@ use crate::{
         HandlerFault, RefusalCause, RefusedClient, Visit, counting_topics,
     },
     id::{Principal, PushKey, SessionId, TopicName},
-    message::refusal::code,
+    message::{Refusal, refusal::code},
     proto::{Close, CloseCode, CloseReason, Core, wire::channels::Envelope},
 };
 
@@ -61,6 +61,8 @@ pub(super) struct BoundSession {
     is_ready_done: AtomicBool,
     /// True once this node has left a push to the next owner, because it shuts down. Later pushes must follow that one.
     pub(super) has_handed_over_push: AtomicBool,
+    /// True once a handler has dismissed this client. Its connection has stayed open meanwhile, and may have sent more.
+    is_dismissed: AtomicBool,
     /// The visit of a client without a session. It must not end before the handler has returned.
     _visit: Option<Visit>,
 }
@@ -124,6 +126,7 @@ impl BoundSession {
             channel_route: Mutex::default(),
             is_ready_done: false.into(),
             has_handed_over_push: false.into(),
+            is_dismissed: false.into(),
             _visit: None,
         }
     }
@@ -226,8 +229,18 @@ impl BoundSession {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
         self.ensure_ready_called().await?;
+        if self.is_dismissed.load(Ordering::Relaxed) {
+            return Err(Refusal::new("the session is over").with_code(code::FORBIDDEN).into());
+        }
         let current = CurrentCall::unstored(self.id(), call.awaits_acknowledgement());
-        current.during(self.run_unstored(call)).await
+        current.during(self.run_unstored(call).inspect(|_| self.note_dismissal())).await
+    }
+
+    /// Records whether the handler that has just returned has dismissed this client.
+    pub(super) fn note_dismissal(&self) {
+        if CurrentCall::has_dismissed_caller() {
+            self.is_dismissed.store(true, Ordering::Relaxed);
+        }
     }
 
     async fn run_unstored(&self, call: Call) -> Result<(), Close> {

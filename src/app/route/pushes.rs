@@ -163,6 +163,7 @@ impl BoundSession {
         } else {
             self.call_handler(Call::Message(message.clone())).await
         };
+        self.note_dismissal();
         let pause = retries.pause_after(&result);
         if pause.is_none() {
             self.session.conclude(&result);

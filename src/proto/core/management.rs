@@ -106,8 +106,8 @@ impl Core {
         Ok(())
     }
 
-    /// Carries out a dismissal for the known sessions, except that `spared` only stops reading its topics. It can still
-    /// get an answer. [`dismiss`](Self::dismiss) must follow.
+    /// Carries out a dismissal for the known sessions, except that `spared` can still get an answer.
+    /// [`dismiss`](Self::dismiss) must follow.
     #[cfg(feature = "node")]
     pub(crate) fn dismiss_all_but(
         &mut self,
@@ -118,7 +118,7 @@ impl Core {
         self.check_not_leaving()?;
         for (session, consequence) in dismissal.consequences(&self.replica) {
             match consequence {
-                Consequence::Ends if session == spared => self.leave_all_silently(session, now)?,
+                Consequence::Ends if session == spared => self.spare(session, now)?,
                 Consequence::Ends => {
                     self.dismiss(
                         Dismissal::new(Dismissed::Session(session), &dismissal.close),
@@ -129,6 +129,10 @@ impl Core {
                     self.leave_with_reason(session, topic, &dismissal.close.reason, now)?;
                 }
             }
+        }
+        // From the record, all nodes learn to distrust the user's earlier sign-ins.
+        if let Some(name) = dismissal.record() {
+            self.update_record(&name.into(), None, now);
         }
         Ok(())
     }

@@ -79,6 +79,9 @@ impl Core {
     ) -> Result<(), Refused> {
         self.check_not_leaving()?;
         let claim = self.replica.session(session).ok_or(Refused::NoSession)?.claim;
+        if self.is_spared(session) {
+            return Err(Refused::NoSession);
+        }
         if let Some(previous_choice) = self.replica.choice(session, topic) {
             // An earlier owner may have a leave that has not arrived here. The subscription must outrank it.
             let is_older = |member: &Membership| member.stamp.epoch < claim.epoch;

@@ -87,8 +87,9 @@ impl Core {
             // While peers lag behind, each client has one open push. Its handler may wait for an answer.
             let is_throttled = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
             // The client sends this push again in its next session.
-            let is_closing =
-                self.replica.deferred_close(session).is_some() && key.answered().is_none();
+            let is_closing = (self.replica.deferred_close(session).is_some()
+                || self.is_spared(session))
+                && key.answered().is_none();
             if !inbox.has_room() || Threshold::PeerLag.is_crossed_if(is_throttled) || is_closing {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;

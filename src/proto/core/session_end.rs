@@ -26,7 +26,7 @@ use crate::{
     id::{PushKey, SessionId},
     proto::{
         CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold,
-        sessions::attributes::{DONE, ENDED},
+        sessions::attributes::{DONE, ENDED, SPARED},
     },
 };
 
@@ -149,6 +149,24 @@ impl Core {
         closed.or_else(|| self.pushes.close_reason(session)) == Some(CloseReason::Client)
     }
 
+    /// Takes all access from a session, but keeps it for the answer of its running call.
+    #[cfg(feature = "node")]
+    pub(super) fn spare(&mut self, session: SessionId, now: Instant) -> Result<(), super::Refused> {
+        let number = self.replica.next_attribute();
+        let value = Some(format!("\"{}\"", self.id).into());
+        self.commit(Op::AttributeSet { session, name: SPARED.into(), number, value }, now);
+        self.leave_all_silently(session, now)
+    }
+
+    /// Returns whether a session was kept only for a last answer. It may be closed by now.
+    pub(crate) fn is_spared(&self, session: SessionId) -> bool {
+        self.spared_by(session).is_some()
+    }
+
+    fn spared_by(&self, session: SessionId) -> Option<&str> {
+        Some(self.replica.attributes(session)?.get(SPARED)?.trim_matches('"'))
+    }
+
     /// Keeps the session open, because its client is back.
     pub(super) fn handle_client_return(&mut self, session: SessionId, now: Instant) {
         self.pushes.cancel_close(session);
@@ -164,6 +182,12 @@ impl Core {
             && self.replica.owner(session) == Some(self.id)
         {
             self.close_when_idle(session, CloseReason::Client, now);
+        }
+        // The node that has spared the session may die before it ends it.
+        if self.spared_by(session).is_some_and(|node| node != self.id.to_string())
+            && self.replica.owner(session) == Some(self.id)
+        {
+            self.close_when_idle(session, CloseReason::Application, now);
         }
         if let Some(close) = self.replica.deferred_close(session)
             && self.replica.owner(session) == Some(self.id)

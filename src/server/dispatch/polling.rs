@@ -6,11 +6,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{Response, request::Parts};
+use http::{Method, Response, request::Parts};
 
 use super::{Answer, Server};
 use crate::{
-    hub::{AccessPermit, Incident, connection::Transport},
+    hub::{AccessPermit, Incident, MissedEnd, connection::Transport},
     id::{SessionId, TopicName},
     proto::{Core, Parting},
     server::{
@@ -118,11 +118,27 @@ impl Server {
         let session = negotiation.tracking_id.session().filter(|_| negotiation.series.is_some())?;
         attaching::catch_up_with_peers(&self.hub, &self.tasks).await;
         let end = self.hub.missed_end(session, &negotiation.holder)?;
-        let dialect = Dialect::new(negotiation, path);
-        let mut answer = Vec::new();
-        end.news.iter().for_each(|entry| answer.extend_from_slice(dialect.message(entry)));
-        answer.extend_from_slice(&dialect.closed(&end.close)?);
-        Some(responses::text(responses::EVENTS, Body::from(Bytes::from(answer))))
+        response_with_end(&end, negotiation, path)
+    }
+
+    /// Answers a poll that the sign-in has refused, if the client's own call has signed it out. It would otherwise wait
+    /// for that call until it signs in again.
+    pub(super) async fn answer_signed_out(
+        &self,
+        parts: &Parts,
+        negotiation: &Negotiation,
+        path: &TopicName,
+    ) -> Option<Response<Body>> {
+        let is_poll = parts.method == Method::GET
+            && negotiation.purpose == Purpose::Connect(Transport::LongPolling)
+            && negotiation.series.is_some();
+        let session = negotiation.tracking_id.session().filter(|_| is_poll)?;
+        if self.hub.read(|core| core.replica().inbox(session).is_some_and(|inbox| !inbox.is_idle()))
+        {
+            attaching::catch_up_with_peers(&self.hub, &self.tasks).await;
+        }
+        let end = self.tasks.until_cancelled(self.hub.end_by_own_call(session)).await??;
+        response_with_end(&end, negotiation, path)
     }
 
     /// Returns the `Poller` that served the earlier polls of the client's session.
@@ -205,6 +221,21 @@ impl Server {
         self.hub.until_reported(|core| has_moved(core) || is_cut_off(core)).await;
         self.hub.read(is_cut_off)
     }
+}
+
+/// Returns the last response of a series.
+fn response_with_end(
+    end: &MissedEnd,
+    negotiation: &Negotiation,
+    path: &TopicName,
+) -> Option<Response<Body>> {
+    let dialect = Dialect::new(negotiation, path);
+    let mut answer = Vec::new();
+    for entry in &end.news {
+        answer.extend_from_slice(dialect.message(entry));
+    }
+    answer.extend_from_slice(&dialect.closed(&end.close)?);
+    Some(responses::text(responses::EVENTS, Body::from(Bytes::from(answer))))
 }
 
 /// Returns the request's connection, if the client is expected to reuse it.

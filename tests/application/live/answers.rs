@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use exosphere::{Close, CloseCode, sim::Cluster};
+use exosphere::{Close, CloseCode, client::CallError, sim::Cluster};
 use tokio::time::sleep;
 
 use super::*;
@@ -49,6 +49,64 @@ fn a_handler_that_takes_its_callers_access_away_still_answers() {
                 assert_eq!(said.next().await.unwrap().data, "goodbye");
                 assert_eq!(said.next().await.unwrap_err().code(), Some("forbidden"));
             }
+        });
+    }
+}
+
+#[test]
+fn a_caller_that_waits_for_its_sign_out_can_do_nothing_else_even_if_its_node_dies() {
+    for dies in [false, true] {
+        let runs = Arc::new(Mutex::new(0));
+        let count = async |State(runs): State<Arc<Mutex<u32>>>| {
+            *runs.lock().unwrap() += 1;
+            Ok(())
+        };
+        let other = Channel::new(signed_in).on("count", count);
+        let others = App::with_state(Arc::clone(&runs)).channel("/other/{id}", other);
+        let cluster = Cluster::builder(1).mount(app()).mount(others).start().unwrap();
+        cluster.run(async {
+            let ana = cluster.connect(0, "/live").await.unwrap();
+            let room = ana.subscribe("/room").await.unwrap();
+            let other = ana.subscribe("/other/1").await.unwrap();
+            let meanwhile = async {
+                sleep(SECOND).await;
+                if dies {
+                    cluster.crash(0);
+                }
+                tokio::join!(other.call::<()>("count", ()), ana.subscribe("/other/2"))
+            };
+
+            let (answer, (call, subscription)) = tokio::join!(room.call("leave", "out"), meanwhile);
+
+            assert_eq!(answer, Ok(7));
+            assert!(call.is_err() && subscription.is_err());
+            sleep(SECOND).await;
+            assert_eq!(*runs.lock().unwrap(), 0);
+        });
+    }
+}
+
+#[test]
+fn a_poll_with_the_revoked_credential_gets_an_empty_answer_but_no_data() {
+    type IsRevoked = State<Arc<Mutex<bool>>>;
+    async fn sign_in(State(is_revoked): IsRevoked) -> Result<Principal> {
+        if *is_revoked.lock().unwrap() { refuse("out", "No.") } else { Ok(Principal::new("ana")?) }
+    }
+    async fn with_data(is_revoked: IsRevoked, room: Topic, caller: Caller) -> Result<u32> {
+        *is_revoked.lock().unwrap() = true;
+        leave(room, Principal::new("ana")?, caller, Data("out".to_owned())).await
+    }
+    async fn empty(is_revoked: IsRevoked, room: Topic, caller: Caller) -> Result {
+        with_data(is_revoked, room, caller).await.map(drop)
+    }
+    for (handler, expected) in [("empty", Ok(())), ("data", Err(CallError::SessionOver))] {
+        let room = Channel::new(signed_in).on("empty", empty).on("data", with_data);
+        let app = App::with_state(Arc::new(Mutex::new(false))).sign_in(sign_in);
+        let cluster = Cluster::builder(1).mount(app.channel("/room", room)).start().unwrap();
+        cluster.run(async {
+            let ana = cluster.connect(0, "/live").long_polling_only().await.unwrap();
+            let room = ana.subscribe("/room").await.unwrap();
+            assert_eq!(room.call_within(handler, (), 5 * SECOND).await, expected);
         });
     }
 }
