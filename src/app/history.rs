@@ -10,6 +10,8 @@ use super::{
 use crate::proto::{
     Core, History, HistoryReader, Older, Page, Pattern, Position, wire::MAX_MESSAGE_BYTES,
 };
+#[cfg(feature = "live")]
+use crate::{base::logging::warn, id::TopicName};
 
 /// How many messages a last-value topic keeps. One is not enough, because the last ones may be withdrawn, or
 /// leave out some sessions.
@@ -122,6 +124,14 @@ impl Retention {
     #[cfg(feature = "live")]
     pub(crate) fn prefer_history(&mut self, pattern: &str, history: History) -> Result<(), String> {
         self.add_history(pattern, history)?;
+        let ((own, _), others) = self.history.split_last().expect("it has just been added");
+        let covers =
+            |other: &Pattern| TopicName::parse(pattern).is_ok_and(|name| other.matches(&name));
+        if self.last_value_patterns.iter().any(covers) {
+            warn!(pattern, "the history of an `App` has no effect: remove `Builder::last_value`");
+        } else if others.iter().any(|(other, kept)| other == own && *kept != history) {
+            warn!(pattern, "an `App` replaces `Builder::history` or `Builder::inbox`: keep one");
+        }
         self.history[self.last_value_patterns.len()..].rotate_right(1);
         Ok(())
     }
