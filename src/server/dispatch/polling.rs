@@ -121,21 +121,24 @@ impl Server {
         response_with_end(&end, negotiation, path)
     }
 
-    /// Answers a poll that the sign-in has refused, if the client's own call has signed it out. It would otherwise wait
-    /// for that call until it signs in again.
+    /// Answers a poll or a post that the sign-in has refused, if the client's own call has signed it out. After a 401, it
+    /// would wait for that call until it signs in again.
     pub(super) async fn answer_signed_out(
         &self,
         parts: &Parts,
         negotiation: &Negotiation,
         path: &TopicName,
     ) -> Option<Response<Body>> {
-        let is_poll = parts.method == Method::GET
-            && negotiation.purpose == Purpose::Connect(Transport::LongPolling)
-            && negotiation.series.is_some();
-        let session = negotiation.tracking_id.session().filter(|_| is_poll)?;
+        let session = negotiation.tracking_id.session().filter(|_| negotiation.series.is_some())?;
         if self.hub.read(|core| core.replica().inbox(session).is_some_and(|inbox| !inbox.is_idle()))
         {
             attaching::catch_up_with_peers(&self.hub, &self.tasks).await;
+        }
+        if parts.method != Method::GET
+            || negotiation.purpose != Purpose::Connect(Transport::LongPolling)
+        {
+            let is_spared = self.hub.read(|core| core.is_spared(session));
+            return (is_spared && parts.method == Method::POST).then(responses::post_again);
         }
         let end = self.tasks.until_cancelled(self.hub.end_by_own_call(session)).await??;
         response_with_end(&end, negotiation, path)
