@@ -61,6 +61,7 @@ pub(super) struct Setting<T> {
 }
 
 impl<T> Setting<T> {
+    #[cfg(feature = "sim")]
     pub(super) fn value_mut(&mut self) -> Option<&mut T> {
         self.own.iter_mut().chain(&mut self.merged).next()
     }
