@@ -75,6 +75,11 @@ fn every_promise_is_kept_under_random_faults() {
 }
 
 #[test]
+fn a_private_message_waits_for_a_recipient_that_leaves_and_joins_again() {
+    run(350).expect("no rule is broken");
+}
+
+#[test]
 fn a_seed_always_gives_the_same_run() {
     for seed in 0..3 {
         let [once, again] = [(); 2].map(|()| run(seed).expect("no rule is broken"));

@@ -118,7 +118,10 @@ impl TopicLog {
             && self.may_drop_at(age)
         {
             let place = entry.place();
-            let lacks = |session| members.get(session).is_some_and(|member| member.lacks(place));
+            // A member that is leaving may join again, and then continues where it was.
+            let lacks = |session| {
+                members.get(session).is_some_and(|member| !member.acknowledged.covers(place))
+            };
             let is_awaited = entry.private_recipients().iter().any(lacks);
             let is_overdue = age >= self.limits.unread_for;
             let is_done = !is_awaited && (entry.is_past || stable.covers(entry.id));
