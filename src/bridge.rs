@@ -36,7 +36,7 @@ pub(crate) use task::BridgeTask;
 #[derive(Clone)]
 pub(crate) struct SocketIoHandles {
     #[cfg(all(feature = "redis", feature = "socketio"))]
-    pub(crate) cluster: crate::app::session::ClusterHandle,
+    pub(crate) cluster: crate::api::session::ClusterHandle,
     #[cfg(all(feature = "redis", feature = "socketio"))]
     pub(crate) started: crate::server::socketio::Started,
 }

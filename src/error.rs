@@ -7,7 +7,7 @@ use thiserror::Error;
 #[cfg(feature = "control")]
 use crate::control::ControlError;
 use crate::{
-    app::{
+    api::{
         dismissal::DismissError,
         streams::StreamError,
         topic::{JoinError, PublishError},

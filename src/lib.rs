@@ -104,9 +104,11 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "node")]
-mod app;
+mod api;
 #[cfg(any(feature = "nats", feature = "redis"))]
 mod bridge;
+#[cfg(feature = "node")]
+mod calls;
 #[cfg(feature = "client")]
 pub mod client;
 #[cfg(feature = "node")]
@@ -203,8 +205,9 @@ pub use bytes;
 pub use http;
 
 #[cfg(feature = "node")]
-pub use app::{
+pub use api::{
     claims::InvalidClaims,
+    directory::{InvalidRoute, RouteInfo, SwapError},
     dismissal::DismissError,
     handler::{
         BoxHandler, Fallible, Handler, HandlerError, Retry, WithState, fallible, with_state,
@@ -215,7 +218,6 @@ pub use app::{
     presence::{OnlineChanges, Presence, PresenceChanges},
     rest::{Rest, rest},
     rooms::Rooms,
-    route::{InvalidRoute, RouteInfo, SwapError},
     session::{AttributeError, ClusterHandle, Session},
     state::Versioned,
     streams::{

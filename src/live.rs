@@ -76,7 +76,7 @@ pub use crate::message::event::Event;
 #[cfg(feature = "live")]
 #[doc(no_inline)]
 pub use crate::{
-    app::{
+    api::{
         handler::{HandlerError, Retry},
         state::Versioned,
         topic::Topic,

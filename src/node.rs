@@ -37,13 +37,13 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::{
-    app::{
+    api::{
         members::Members,
-        route::Routes,
         session::ClusterHandle,
         topic::{Receipt, Topic, Topics},
     },
     base::{Failure, Tasks, clock, logging},
+    calls::Routes,
     cluster::{Mesh, SeatDenial},
     hub::{Hub, InvalidPattern, StoreWriter},
     id::{InvalidTopicName, MessageId, NodeId},

@@ -344,13 +344,13 @@ mutate 'a loan ignores whom a message is for' readers/live_topic.rs \
 search polls soon 'the right to run pushes depends on one frame' pushing/fence.rs \
   's/self\.unanswered\.iter\(\)\.map\(\|&\(node, _\)\| node\)\.collect\(\)/Vec::new()/; s/since \+ LONGEST_WAIT/since + Duration::from_secs(3)/'
 
-whole channels::rights rights 'a returning client is not checked again' app/route/reauthorization.rs \
+whole channels::rights rights 'a returning client is not checked again' calls/reauthorization.rs \
   's/if topic\.starts_with\(USERS\) \{\n(\s+Ok)/if true {\n$1/'
-whole channels::rights rights 'a consent never ends' app/route/permission_cache.rs \
+whole channels::rights rights 'a consent never ends' calls/permission_cache.rs \
   's/self\.is_fresh\(now\)\n\s+&& removals == self\.removals/(true || self.is_fresh(now) && removals == self.removals)/'
-whole channels::rights once 'a channel resumes at the end' app/route/channels.rs \
+whole channels::rights once 'a channel resumes at the end' calls/subscriptions.rs \
   's/from = Some\(position\);//'
-whole channels::rights outcome 'a failed push is not reported' app/route/pushes.rs \
+whole channels::rights outcome 'a failed push is not reported' calls/pushes.rs \
   's/self\.report_failure\(key, message, close\);//'
 whole channels::rights share 'a greedy user does not give way first' proto/log/topics/fair_share.rs \
   's/self\.drop_largest\(people, .*;//'
@@ -370,9 +370,9 @@ whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushin
   's/ \|\| !wait\.running\.is_empty\(\)//'
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/session_end.rs \
   's/if !is_elsewhere && self\.is_idle\(session\) \{/if true {/'
-whole pushes:: 'users first' 'requests wait for handlers' app/route.rs \
+whole pushes:: 'users first' 'requests wait for handlers' calls.rs \
   's/let kind = if matches!\(call, Call::Request\)/$& \&\& false/'
-whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' app/route/channels.rs \
+whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' calls/subscriptions.rs \
   's/core\.last_push_before\(id, &question\)/$&.filter(|_| false)/'
 whole pushes:: told 'a failure looks like a refusal' hub/gate/codes.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'

@@ -21,7 +21,7 @@ use super::{
     inbound_queue::{InboundQueue, QueuedMessage},
 };
 use crate::{
-    app::topic::Topic,
+    api::topic::Topic,
     cluster::backplane::redis::{CLOSED, Redis, role, with_timeout},
     server::socketio::{Started, path_of},
     socketio::{Arguments, Broadcast, Socket},

@@ -12,7 +12,7 @@ use super::{
     config::{Direction, TOPIC, topic_of},
 };
 use crate::{
-    app::topic::{PublishError, Receipt, Topic},
+    api::topic::{PublishError, Receipt, Topic},
     id::{MessageId, TopicName},
     message::Message,
     proto::Topics,

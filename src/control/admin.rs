@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::{api::audit_entries, operator, problem::Problem, state::SharedState};
 use crate::{
-    app::session::Session,
+    api::session::Session,
     control::operator::Operator,
     id::SessionId,
     node::{Node, OperatorRequest},

@@ -14,12 +14,13 @@ use super::{
     streams::{ATMOSPHERE_PATH, PATH, publish, report},
 };
 use crate::{
-    app::{
+    api::{
+        directory::{Route, RouteTable},
         handler::{AnyHandler, Handler},
-        route::{Route, RouteTable, Routes},
         session::Session,
         topic::Topic,
     },
+    calls::Routes,
     hub::Hub,
     id::{NodeId, TopicName},
     license::License,

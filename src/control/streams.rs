@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::{app::topic::Topic, base::logging::warn, node::now_ms, report::EventReport};
+use crate::{api::topic::Topic, base::logging::warn, node::now_ms, report::EventReport};
 
 /// The path of the event stream.
 pub(super) const PATH: &str = "/api/v1/events";

@@ -14,7 +14,7 @@ use tokio::{sync::Notify, time::MissedTickBehavior};
 
 use super::streams::{publish, report};
 use crate::{
-    app::topic::Topic,
+    api::topic::Topic,
     id::SessionId,
     node::Node,
     report::{EventReport, SessionDetails},

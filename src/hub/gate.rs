@@ -20,7 +20,7 @@
 //!
 //! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again.
 //!
-//! If the application allows it, the permit of one push also covers later pushes: see `app/route/permission_cache.rs`.
+//! If the application allows it, the permit of one push also covers later pushes: see `calls/permission_cache.rs`.
 
 mod access;
 mod channels;

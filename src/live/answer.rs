@@ -5,7 +5,7 @@ use std::any::TypeId;
 use serde::Serialize;
 
 use crate::{
-    app::{
+    api::{
         handler::{ErrorOrigin, HandlerError, NOT_HANDLED},
         session::Session,
         state::checked_version,

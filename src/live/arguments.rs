@@ -11,7 +11,7 @@ use super::{
     path, refuse,
 };
 use crate::{
-    app::{session::Session, topic::Topic},
+    api::{session::Session, topic::Topic},
     hub::Rows,
     id::Principal,
     message::refusal::code,

@@ -8,7 +8,7 @@ use super::{
     functions::{Arguments, Bound, CallHandler, Function, Guard, Load, Unbound},
 };
 use crate::{
-    app::state::Versioned,
+    api::state::Versioned,
     hub::{Allowed, LISTED, Rates},
     proto::History,
 };

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::{
-    app::{
+    api::{
         session::{AttributeError, ClusterHandle, Session},
         topic::{Identity, PublishError, Topic},
         users::User,

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::{Channel, Result};
 use crate::{
-    app::session::Session,
+    api::session::Session,
     hub::{Access, Allowed},
     id::Principal,
 };

@@ -30,9 +30,9 @@ use super::{
     refuse,
 };
 use crate::{
-    app::{
+    api::{
+        directory::CallCount,
         handler::{AnyHandler, HandlerError},
-        route::CallCount,
         session::Session,
     },
     base::{WarningLimiter, clock, logging::warn, message_of},

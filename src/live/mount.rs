@@ -15,10 +15,10 @@ use super::{
     sign_in::SignIn,
 };
 use crate::{
-    app::{
+    api::{
+        directory::{InvalidRoute, Route, RouteTable},
         handler::{AnyHandler, HandlerError},
         history::Retention,
-        route::{InvalidRoute, Route, RouteTable},
         session::Session,
         state::{state_loader, version_loader},
     },

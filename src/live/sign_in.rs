@@ -13,7 +13,7 @@ use http::{HeaderValue, Response, StatusCode, header, request::Parts};
 
 use super::{Result, functions::Function};
 use crate::{
-    app::handler::{ErrorOrigin, HandlerError},
+    api::handler::{ErrorOrigin, HandlerError},
     base::{WarningLimiter, clock, logging::warn},
     hub::Denial,
     id::Principal,

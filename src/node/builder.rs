@@ -33,14 +33,15 @@ use super::{
     startup::{LoadedStore, begin, cancel_on_drop},
 };
 use crate::{
-    app::{
+    api::{
+        directory::{Route, RouteTable},
         handler::Handler,
         history::Retention,
         members::Members,
-        route::{Route, RouteTable, Routes},
         websocket::WebSocketHandler,
     },
     base::{Tasks, clock, logging},
+    calls::Routes,
     cluster::{Mesh, MeshConfig, NodeKey, Security},
     hub::{Application, Gate, Hub, Named, connection::Transport},
     license::SavedLicenses,

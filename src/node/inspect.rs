@@ -11,7 +11,7 @@ use std::{
 
 use super::{Limits, Node, operator_requests::OperatorRequest, warnings};
 use crate::{
-    app::route::RouteInfo,
+    api::directory::RouteInfo,
     base::{clock, system::process},
     hub::{FilterInfo, connection::Transport},
     id::{NodeId, SessionId},

@@ -9,7 +9,7 @@ use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 
 use super::{Node, statistics::transport_name, warnings};
 use crate::{
-    app::route::CallCount,
+    api::directory::CallCount,
     hub::{LoadFigures, Statistics, Times},
     proto::{Audience, Dropped, Tally},
     report::{LicensingReport, LinkReport, NodeReport, RefusalCount, detachment_name},

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Inner, InvalidLimit, Limits, Node};
 use crate::{
-    app::{
-        route::{RouteInfo, SwapError},
+    api::{
+        directory::{RouteInfo, SwapError},
         session::Session,
         topic::JoinError,
     },

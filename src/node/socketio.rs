@@ -7,7 +7,7 @@ use super::{
     operator_requests::{OperatorRequest, OperatorResponse, value},
 };
 use crate::{
-    app::{route::Route, topic::Topic},
+    api::{directory::Route, topic::Topic},
     id::{InvalidTopicName, NodeId},
     server::socketio::{
         Endpoint, PeerRequest, PeerResponse, Peers, ResponseFuture, Started, path_of,

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::{InvalidLimit, licensing::too_many};
 use crate::{
-    app::route::InvalidRoute,
+    api::directory::InvalidRoute,
     cluster::{MeshError, SecurityError},
     license::NotInForce,
     proto::InvalidAnnouncement,

@@ -20,7 +20,7 @@ use super::{
     store::Store,
 };
 use crate::{
-    app::{handler::Handler, route::InvalidRoute, session::ClusterHandle, topic::Topic},
+    api::{directory::InvalidRoute, handler::Handler, session::ClusterHandle, topic::Topic},
     base::{Tasks, clock},
     hub::{Access, Application, Gate, Rates, Refusal},
     id::{InvalidTopicName, NodeId, Principal, TopicName},
@@ -353,7 +353,7 @@ impl Builder {
         self.settings.retention.add_state(pattern);
         let own = pattern.to_owned();
         let add = move |gate: &mut Gate| {
-            gate.states.add(&own, crate::app::state::state_loader(load.clone()))
+            gate.states.add(&own, crate::api::state::state_loader(load.clone()))
         };
         self.settings.gate.push((pattern.to_owned(), Box::new(add)));
         self

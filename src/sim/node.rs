@@ -19,14 +19,15 @@ use super::store::Store;
 #[cfg(feature = "live")]
 use crate::live::{MountedApps, Target};
 use crate::{
-    app::{
+    api::{
+        directory::{CallCount, InvalidRoute, Route, RouteTable},
         handler::AnyHandler,
         history::Retention,
         members::Members,
-        route::{CallCount, InvalidRoute, Route, RouteTable, Routes},
         session::Session,
     },
     base::Tasks,
+    calls::Routes,
     hub::{Call, Denial, Gate, Hub, Requester, UserKeys},
     id::{NodeId, TopicName},
     proto::{Announcement, Close, CoreLimits, Member, Roster},
@@ -359,7 +360,7 @@ impl AnyHandler for CrashingHandler {
         &'a self,
         requester: &'a Requester,
         topic: &'a TopicName,
-        cluster: crate::app::session::ClusterHandle,
+        cluster: crate::api::session::ClusterHandle,
     ) -> Pin<Box<dyn Future<Output = Result<crate::hub::Granted, Denial>> + Send + 'a>> {
         Box::pin(self.until_crash(self.handler.ask_guard(requester, topic, cluster)))
     }

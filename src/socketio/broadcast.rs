@@ -11,7 +11,7 @@ use super::{
     socket::{AcknowledgeError, EmitError, RoomError, Socket, check, message, until_replicated},
 };
 use crate::{
-    app::{
+    api::{
         session::{ClusterHandle, Session},
         topic::{PublishError, Topic},
     },

@@ -19,7 +19,7 @@ use super::{
     socket::Socket,
 };
 use crate::{
-    app::{
+    api::{
         handler::{AnyHandler, HandlerError},
         session::{AttributeError, ClusterHandle, MAX_NAME_BYTES, Session},
     },

@@ -13,7 +13,7 @@ use super::{
     room::{room_of, shared_topic, topic_of},
 };
 use crate::{
-    app::{
+    api::{
         session::Session,
         topic::{JoinError, PublishError, Receipt},
     },

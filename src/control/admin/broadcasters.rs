@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, num::NonZeroUsize, time::Duration};
 use parking_lot::Mutex;
 
 use crate::{
-    app::topic::Topic,
+    api::topic::Topic,
     control::problem::Problem,
     id::TopicName,
     node::{Node, NodeChange, OperatorRequest},

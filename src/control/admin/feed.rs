@@ -17,7 +17,7 @@ use super::{
     transport_of,
 };
 use crate::{
-    app::{handler::Handler, session::Session, topic::Topic},
+    api::{handler::Handler, session::Session, topic::Topic},
     control::{operator::EMPTY_TOPIC, streams},
     hub::Incident,
     message::Message,

@@ -23,7 +23,7 @@ use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
-    app::{
+    api::{
         state::MAX_VERSION,
         topic::{PublishError, Receipt, Topic},
     },

@@ -14,7 +14,7 @@ use super::{
     publish::{STORE_TIMEOUT, check_ready, wait_until_stored, without_byte_order_mark},
 };
 use crate::{
-    app::{dismissal::DismissError, topic::Topic},
+    api::{dismissal::DismissError, topic::Topic},
     control::{operator::Operator, problem::Problem, scope::Scope, state::SharedState},
     id::Principal,
     node::Node,

@@ -14,7 +14,7 @@ use super::{
     topics::{Publication, Published},
 };
 use crate::{
-    app::{
+    api::{
         reports::{UserDetails, UserReport},
         session::Session,
     },

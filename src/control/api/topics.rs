@@ -14,7 +14,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{Paging, parse};
 use crate::{
-    app::{
+    api::{
         reports::TopicDetails,
         topic::{
             ClosureError, JoinError, PublishError, Receipt, ResumeError, Topic, WithdrawError,

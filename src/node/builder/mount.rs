@@ -2,7 +2,7 @@
 
 use super::Builder;
 use crate::{
-    app::route::InvalidRoute,
+    api::directory::InvalidRoute,
     live::{App, Target},
 };
 

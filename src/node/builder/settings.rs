@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::Builder;
 use crate::{
-    app::streams::KEPT,
+    api::streams::KEPT,
     cluster::{Discovery, MeshConfig},
     hub::{Rates, connection::Transport},
     node::Node,

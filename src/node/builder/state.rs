@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Builder;
 use crate::{
-    app::{
+    api::{
         handler::HandlerError,
         state::{Versioned, state_loader, version_loader},
     },

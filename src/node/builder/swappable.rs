@@ -5,7 +5,7 @@ use std::{sync::Arc, time::SystemTime};
 
 use super::Builder;
 use crate::{
-    app::{handler::Handler, history::Retention},
+    api::{handler::Handler, history::Retention},
     base::clock,
     cluster::MeshConfig,
     hub::{Filter, FilterInfo, Hub, InvalidPattern, Named, Pattern},

@@ -11,7 +11,7 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{Paging, parse_topic};
 use crate::{
-    app::reports::StreamReport,
+    api::reports::StreamReport,
     control::{operator::Operator, problem::Problem, state::SharedState},
     node::Node,
     report::Page,

@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 
 use super::SLICE;
 use crate::{
-    app::reports::{RemovalReport, UserDetails, UserReport},
+    api::reports::{RemovalReport, UserDetails, UserReport},
     id::{Principal, SessionId, TopicName},
     node::{Node, inspect::calendar},
     proto::{Core, Dismissal, Dismissed, Presence, wire::channels::USERS},

@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 
 use super::{SLICE, calendar, millis, subscription_report};
 use crate::{
-    app::{
+    api::{
         reports::{StreamReport, TopicDetails, TopicLimits},
         streams::{self, report::KeptRun},
         websocket::WebSocket,

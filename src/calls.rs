@@ -1,0 +1,396 @@
+//! Runs the application's handlers. A call from a page passes these files in this order:
+//!
+//! 1. This one gives each session its mailbox, which starts the call when its turn has come.
+//! 2. `bound` waits for the client's rate limits.
+//! 3. `pushes` takes the call from the core, and runs it again if it asks for that.
+//! 4. `envelopes` asks the channel's guard, unless `permission_cache` has its answer.
+//! 5. `live/handlers.rs` finds the handler by its name, runs it, and sends its answer.
+//!
+//! `subscriptions` and `reauthorization` decide which channels a client reads.
+
+mod bound;
+mod envelopes;
+mod permission_cache;
+mod pushes;
+mod reauthorization;
+mod sockets;
+mod subscriptions;
+mod unstored;
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+mod user_inbox;
+mod versions;
+
+use std::{
+    fmt,
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, Request, Response};
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+use tracing::Span;
+
+use crate::{
+    api::{
+        directory::{
+            BareSockets, ClusterLookup, LatestRequests, Params, Route, RouteTable, UserClaims,
+        },
+        members::Members,
+        session::Session,
+        users::topic_of,
+        websocket::WebSocket,
+    },
+    base::Tasks,
+    hub::{
+        AccessNews, AccessPermit, Application, BareSocketParts, Call, CountedSocket, Denial,
+        EventReceivers, GatedMailbox, Hub, Intent, Mailbox, PresenceSharing, RefusalCause,
+        RefusedClient, Requester, RouteGuards, SocketQueue,
+    },
+    id::{Principal, SessionId, TopicName},
+    proto::{Attached, SessionRecord, wire::channels::OWN_USER},
+};
+#[cfg(feature = "socketio")]
+use crate::{
+    hub::{Emitted, EventForm},
+    message::Message,
+};
+
+use bound::BoundSession;
+use sockets::BoundSocket;
+
+/// The routes of a node, and the mailboxes of the sessions that are in use.
+pub(crate) struct Routes {
+    directory: Arc<ClusterLookup>,
+    /// The queue of handler calls for each session. It lives as long as a task fills it or runs it.
+    mailboxes: Mutex<Mailboxes>,
+    /// True if the gate or any route has a guard.
+    has_guards: bool,
+}
+
+#[derive(Default)]
+struct Mailboxes {
+    by_session: FxHashMap<(SessionId, MailboxKind), Weak<Mailbox>>,
+    /// The map size that triggers a sweep of the entries of dropped mailboxes.
+    sweep_at: usize,
+}
+
+/// Which of a session's mailboxes is meant.
+#[derive(Clone, Copy, Eq, Hash, PartialEq)]
+enum MailboxKind {
+    Handler,
+    Requests,
+}
+
+impl Routes {
+    /// Creates the routes, whose handlers `hub` calls from now on. They run as tasks of `clients`, which
+    /// shutdown waits for. `span` is that of the node.
+    pub(crate) fn new(
+        table: RouteTable,
+        hub: Arc<Hub>,
+        clients: Tasks,
+        members: Members,
+        span: Span,
+    ) -> Arc<Self> {
+        let has_guards = hub.gate().has_guards() || table.has_guards();
+        let requesters = LatestRequests::default();
+        let bare_sockets = BareSockets::default();
+        let directory =
+            Arc::new(ClusterLookup { table, hub, members, clients, requesters, bare_sockets });
+        let routes = Arc::new(Self { directory, mailboxes: Mutex::default(), has_guards });
+        let receivers: Weak<Self> = Arc::downgrade(&routes);
+        routes.directory.hub.set_handlers(receivers, span);
+        routes
+    }
+
+    /// Returns the handlers, by path template and by name.
+    pub(crate) fn table(&self) -> &RouteTable {
+        &self.directory.table
+    }
+
+    /// Returns the directory of the cluster's sessions and nodes.
+    pub(crate) fn directory(&self) -> Arc<ClusterLookup> {
+        Arc::clone(&self.directory)
+    }
+
+    /// Returns the session `id`, on whichever node its client is, if this node knows the session.
+    pub(crate) fn locate(&self, id: SessionId) -> Option<Session> {
+        self.directory.session(id)
+    }
+
+    /// Returns a session's mailbox (its queue of handler calls) of this kind, and creates it if none is in use. `None`
+    /// if the path has no handler.
+    ///
+    /// Entries of dropped mailboxes are removed whenever the map has doubled, plus 64 so that a small map is rarely
+    /// swept.
+    fn session_mailbox(
+        &self,
+        session: SessionId,
+        kind: MailboxKind,
+        path: &str,
+        principal: Option<&Principal>,
+    ) -> Option<Arc<Mailbox>> {
+        let mut mailboxes = self.mailboxes.lock();
+        if let Some(mailbox) = mailboxes.by_session.get(&(session, kind)).and_then(Weak::upgrade) {
+            return Some(mailbox);
+        }
+        let bound = BoundSession::new(&self.directory, session, path, principal);
+        #[cfg(any(feature = "grpc", feature = "socketio"))]
+        let bound = bound
+            .or_else(|| BoundSession::for_user_inbox(&self.directory, session, path, principal));
+        let mailbox = Arc::new(Mailbox::new(bound?, self.directory.clients.clone()));
+        if mailboxes.by_session.len() >= mailboxes.sweep_at {
+            mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
+            mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
+        }
+        mailboxes.by_session.insert((session, kind), Arc::downgrade(&mailbox));
+        Some(mailbox)
+    }
+}
+
+impl EventReceivers for Routes {
+    /// Returns the session's queue for `call`, or `None` if its path has no handler. Requests about channels have a
+    /// queue of their own, so that they do not wait for handlers.
+    fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
+        let kind = if matches!(call, Call::Request) {
+            MailboxKind::Requests
+        } else {
+            MailboxKind::Handler
+        };
+        self.session_mailbox(session.id, kind, &session.path, session.holder.principal.as_ref())
+    }
+
+    /// Acts on a change of access rights. Closes the bare WebSockets (those without a session) of a dismissed user, or
+    /// makes all users reconnect theirs if this node has missed dismissals. For a topic whose delivery is held back,
+    /// asks the guards again.
+    fn handle_access(&self, news: AccessNews) {
+        match news {
+            AccessNews::Dismissed { dismissal, at } => {
+                self.directory.bare_sockets.dismiss(&dismissal, at)
+            }
+            AccessNews::InDoubt => self.directory.bare_sockets.reconnect_all(),
+            AccessNews::Held { session, topic } => {
+                let first_answer_signal = None;
+                self.directory.spawn_reauthorization(session, topic, first_answer_signal)
+            }
+        }
+    }
+}
+
+impl Application for Routes {
+    fn has_route(&self, path: &str) -> bool {
+        self.table().sessions_at(path).is_some()
+    }
+
+    fn is_bare(&self, path: &str) -> bool {
+        self.table().at(path).is_some_and(|found| matches!(found.value, Route::WebSockets(..)))
+    }
+
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
+    fn has_guards(&self) -> bool {
+        self.has_guards
+    }
+
+    /// Authenticates a request, and discards any earlier result. Returns the requester with its user. Response headers
+    /// from the application go into `response_headers`.
+    fn identify<'a>(
+        &'a self,
+        mut requester: Requester,
+        topic: Option<&'a TopicName>,
+        response_headers: &'a mut HeaderMap,
+    ) -> BoxFuture<'a, Result<Requester, Denial>> {
+        requester.begin_sign_in(&self.directory.hub);
+        Box::pin(self.directory.hub.gate().identify(
+            &self.directory,
+            requester,
+            topic,
+            response_headers,
+        ))
+    }
+
+    /// Asks the gate, which checks authorization and rate limits, whether a client may use `topic` as it intends.
+    fn admit<'a>(
+        &'a self,
+        requester: &'a Requester,
+        topic: &'a TopicName,
+        intent: Intent,
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>> {
+        let hub = &self.directory.hub;
+        Box::pin(hub.gate().admit(hub, &self.directory, requester, topic, intent))
+    }
+
+    /// Asks the gate whether a session may use a topic, for a message that is not stored. May reuse a cached decision.
+    fn admit_again<'a>(
+        &'a self,
+        requester: &'a Requester,
+        asked: (SessionId, &'a TopicName, Intent),
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>> {
+        let hub = &self.directory.hub;
+        Box::pin(hub.gate().admit_again(hub, &self.directory, requester, asked))
+    }
+
+    /// Records for operators that a limit of the node has refused a client, and returns `denial`.
+    fn refuse(&self, requester: &Requester, topic: Option<&TopicName>, denial: Denial) -> Denial {
+        let subject = RefusedClient {
+            route: topic
+                .and_then(|topic| self.directory.route_of(topic))
+                .map(|route| route.template),
+            topic: topic.cloned(),
+            principal: requester.holder().principal.clone(),
+            session: None,
+        };
+        self.directory.hub.gate().refusals().refuse(&subject, denial)
+    }
+
+    /// Returns the queue through which an admitted client's messages reach its handler. Without a `session`, the queue
+    /// serves a single message. `None` if the path has no handler of sessions.
+    ///
+    /// If the client can name further topics, its request is kept for their guards. If its user or claims have changed,
+    /// delivery of the topics that it chose is held back until their guards agree again.
+    fn mailbox(&self, permit: &AccessPermit, session: Option<SessionId>) -> Option<GatedMailbox> {
+        let (id, mailbox) = match session {
+            Some(id) => (
+                id,
+                self.session_mailbox(id, MailboxKind::Handler, permit.topic(), permit.principal())?,
+            ),
+            None => {
+                let bound = BoundSession::for_visitor(&self.directory, permit)?;
+                (bound.id(), Arc::new(Mailbox::new(bound, self.directory.clients.clone())))
+            }
+        };
+        let (directory, hub) = (&self.directory, &self.directory.hub);
+        let route = || self.table().sessions_at(permit.topic());
+        let names_topics = hub.gate().covers_any()
+            || self.has_guards && route().is_some_and(|route| route.handler().names_topics());
+        if names_topics
+            && directory.requesters.insert(id, &mailbox, permit.requester()) == UserClaims::Changed
+        {
+            for topic in hub.with(|core, _| core.hold_chosen_topics(id)) {
+                let first_answer_signal = None;
+                directory.spawn_reauthorization(id, topic, first_answer_signal);
+            }
+        }
+        // Clients of gRPC, Socket.IO and plain HTTP connect to a channel's own path, and never subscribe to it.
+        if session.is_some() && route().is_some_and(|route| route.handler().is_channel()) {
+            directory.watch_version(permit.topic(), permit.requester());
+        }
+        Some(GatedMailbox::new(mailbox, permit, session, hub))
+    }
+
+    fn resume_channels(&self, attached: &Attached) -> Option<BoxFuture<'static, ()>> {
+        self.directory.resume_channels(attached.session, attached.key)
+    }
+
+    /// Asks whether the client of `permit` may also read the channel `name`, and returns a permit for that channel. A
+    /// signed-in client may always read `@me`, the topic of its own user.
+    fn admit_reader<'a>(
+        &'a self,
+        permit: &'a AccessPermit,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<AccessPermit, Denial>> {
+        Box::pin(async move {
+            if let Some(user) = permit.principal().filter(|_| name == OWN_USER) {
+                return Ok(permit.for_own_user(topic_of(user)));
+            }
+            let topic = TopicName::parse(name)
+                .map_err(|error| Denial::new(RefusalCause::Guard, error.to_string()))?;
+            let intent = Intent::Further { is_write: false };
+            self.directory.admit_to_channel(permit.requester(), &topic, intent).await
+        })
+    }
+
+    #[cfg(any(feature = "grpc", feature = "socketio"))]
+    fn admit_to_inbox<'a>(
+        &'a self,
+        requester: &'a Requester,
+    ) -> BoxFuture<'a, Result<Option<AccessPermit>, Denial>> {
+        Box::pin(self.directory.admit_to_inbox(requester))
+    }
+
+    /// Passes a plain HTTP request to the handler of its path. Without a `session`, the handler gets a temporary one.
+    /// Returns `None` if there is no handler, or if the handler does not answer the request.
+    fn request<'a>(
+        &'a self,
+        permit: &'a AccessPermit,
+        session: Option<SessionId>,
+        request: Request<Bytes>,
+    ) -> BoxFuture<'a, Option<Response<Bytes>>> {
+        let bound = match session {
+            Some(id) => BoundSession::new(&self.directory, id, permit.topic(), permit.principal()),
+            None => BoundSession::for_visitor(&self.directory, permit),
+        };
+        Box::pin(async move { bound?.request(request).await })
+    }
+
+    /// Asks whether a client may see who is present at its own path, and stores the presence attributes that the guard
+    /// gives it. Returns which attributes and how many people it may see, or `None` if the path shares no presence.
+    fn admit_to_presence<'a>(
+        &'a self,
+        permit: &'a AccessPermit,
+        session: SessionId,
+    ) -> BoxFuture<'a, Result<Option<Arc<PresenceSharing>>, Denial>> {
+        Box::pin(async move {
+            let (hub, topic) = (&self.directory.hub, permit.topic());
+            if let Some(guard_check) =
+                hub.gate().channels.ask_online(hub, permit.requester(), topic)
+            {
+                let allowed = guard_check.await.map_err(|denial| {
+                    // Only a temporary refusal is recorded for operators.
+                    if denial.is_final() {
+                        denial
+                    } else {
+                        self.refuse(permit.requester(), Some(topic), denial)
+                    }
+                })?;
+                allowed.show(hub, session, topic);
+            }
+            Ok(self.directory.presence_sharing(topic).cloned())
+        })
+    }
+
+    /// Builds the parts that serve a bare WebSocket (one without a session) for an admitted client. `None` if the path
+    /// has no handler of bare WebSockets.
+    fn bare(&self, permit: &AccessPermit) -> Option<BareSocketParts> {
+        let found = self.table().at(permit.topic())?;
+        let Route::WebSockets(_, handler) = found.value else { return None };
+        let hub = &self.directory.hub;
+        let queue = Arc::new(SocketQueue::new());
+        let params = Params::new(&found.params);
+        let path = permit.topic().clone();
+        let socket = WebSocket::new(
+            path,
+            params,
+            permit.principal().cloned(),
+            Arc::clone(&queue),
+            Arc::clone(hub),
+        );
+        let bound = BoundSocket::new(&self.directory, socket, handler, &queue, permit);
+        let mailbox = Arc::new(Mailbox::new(bound, self.directory.clients.clone()));
+        let no_session = None;
+        let mailbox = GatedMailbox::new(mailbox, permit, no_session, hub);
+        let counted = CountedSocket::new(Arc::clone(hub));
+        Some(BareSocketParts { mailbox, queue, whole_bytes: handler.whole_bytes(), counted })
+    }
+
+    #[cfg(feature = "socketio")]
+    fn event_form(&self, path: &str) -> EventForm {
+        match self.table().sessions_at(path).map(|route| route.handler()) {
+            Some(handler) if handler.knows_events() => EventForm::Arguments,
+            Some(handler) if !handler.is_channel() => EventForm::Messages,
+            _ => EventForm::Calls, // An inbox has no route.
+        }
+    }
+
+    #[cfg(feature = "socketio")]
+    fn to_push(&self, path: &str, event: &Emitted) -> Option<(String, Message)> {
+        let handler = self.table().sessions_at(path)?.handler();
+        if handler.is_channel() { event.to_keyed_call() } else { handler.to_push(event) }
+    }
+}
+
+impl fmt::Debug for Routes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Routes").finish_non_exhaustive()
+    }
+}

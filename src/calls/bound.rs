@@ -1,0 +1,566 @@
+//! Handlers that are bound to one client. They call the application, within the client's rate limits.
+//!
+//! A rate limit delays the next call, and so does a node that is behind. The client's mailbox then fills, and its
+//! transport stops reading, as it does for a slow handler. So one wait here slows every transport, and drops nothing.
+//!
+//! An *envelope* wraps a client's push to a channel, or its request to subscribe and unsubscribe. A *permit* is the
+//! gate's proof that it has admitted a client. A *bucket owner* says whose rate limits a message counts against, and to
+//! *charge* is to count it. A `Close` with a `failure` fails one message. Any other ends the session.
+
+use std::{
+    panic::AssertUnwindSafe,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Request, Response};
+use parking_lot::Mutex;
+
+use super::permission_cache::CachedPermissions;
+use crate::{
+    api::{
+        directory::{ClusterLookup, SessionRoute, internal_error},
+        handler::Retries,
+        session::Session,
+    },
+    base::{
+        clock,
+        logging::{debug, error, quietly, warn},
+        message_of,
+    },
+    hub::{
+        AccessPermit, BoundHandler, BucketOwner, Call, CurrentCall, Denial, HandlerCall,
+        HandlerFault, RefusalCause, RefusedClient, Visit, counting_topics,
+    },
+    id::{Principal, PushKey, SessionId, TopicName},
+    message::{Refusal, refusal::code},
+    proto::{Close, CloseCode, CloseReason, Core, wire::channels::Envelope},
+};
+
+/// How long to wait for another node's call of `ready`, before this node calls it too.
+const READY_ELSEWHERE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A route's handler, bound to the session whose events it receives.
+pub(super) struct BoundSession {
+    pub(super) session: Session,
+    pub(super) route: Arc<SessionRoute>,
+    pub(super) bucket_owner: BucketOwner,
+    pub(super) permissions: CachedPermissions,
+    /// True if the session's own path is a channel of an `App`. Its messages then pass the gate as those to any channel
+    /// do.
+    pub(super) is_channel: bool,
+    /// The route of the channel whose handler runs, or has just failed.
+    channel_route: Mutex<Option<Arc<SessionRoute>>>,
+    /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
+    /// to check.
+    is_ready_done: AtomicBool,
+    /// True once this node has left a push to the next owner, because it shuts down. Later pushes must follow that one.
+    pub(super) has_handed_over_push: AtomicBool,
+    /// True once a handler has dismissed this client. Its connection has stayed open meanwhile, and may have sent more.
+    is_dismissed: AtomicBool,
+    /// The visit of a client without a session. It must not end before the handler has returned.
+    _visit: Option<Visit>,
+}
+
+impl BoundSession {
+    /// Binds the handler of `path` to the session `id`, without a guard's answer. `None` if no route of sessions
+    /// matches.
+    pub(super) fn new(
+        directory: &Arc<ClusterLookup>,
+        id: SessionId,
+        path: &str,
+        principal: Option<&Principal>,
+    ) -> Option<Self> {
+        let guard_answer = None;
+        let (session, route) = directory.session_at(id, path, principal, guard_answer)?;
+        Some(Self::of_route(session, route))
+    }
+
+    /// Binds the handler of the permit's topic to the session `id`, with the user and the guard's answer from the
+    /// permit. `None` if no route of sessions matches.
+    pub(super) fn admitted(
+        directory: &Arc<ClusterLookup>,
+        id: SessionId,
+        permit: &AccessPermit,
+    ) -> Option<Self> {
+        let allowed = permit.allowed().cloned();
+        let (session, route) =
+            directory.session_at(id, permit.topic(), permit.principal(), allowed)?;
+        Some(Self::of_route(session, route))
+    }
+
+    /// Binds a route's handler to a session.
+    pub(super) fn of_route(session: Session, route: Arc<SessionRoute>) -> Self {
+        let limiter = session.hub().gate().limiter();
+        Self {
+            bucket_owner: limiter.buckets_of(session.path(), session.id(), session.principal()),
+            session,
+            is_channel: route.handler().is_channel(),
+            route,
+            permissions: CachedPermissions::default(),
+            channel_route: Mutex::default(),
+            is_ready_done: false.into(),
+            has_handed_over_push: false.into(),
+            is_dismissed: false.into(),
+            _visit: None,
+        }
+    }
+
+    /// Binds the handler of the permit's topic to a visitor: a client that makes one request without a session. `None`
+    /// if no route of sessions matches.
+    pub(super) fn for_visitor(
+        directory: &Arc<ClusterLookup>,
+        permit: &AccessPermit,
+    ) -> Option<Self> {
+        let id = permit.visitor().map_or_else(SessionId::random, |(id, _)| *id);
+        let mut bound = Self::admitted(directory, id, permit)?;
+        bound.bucket_owner = directory.hub.gate().limiter().sessionless_buckets(permit);
+        bound.is_ready_done = true.into(); // The gate has called `ready`, or a guard has decided instead.
+        bound._visit = permit.visitor().map(|(_, visit)| Arc::clone(visit));
+        Some(bound)
+    }
+
+    pub(super) fn id(&self) -> SessionId {
+        self.session.id()
+    }
+
+    /// Passes a plain HTTP request to the handler. Returns its response, 500 if it panics, or `None` if it does not
+    /// answer.
+    ///
+    /// A request that writes, such as a POST, first waits for the rate limits. If the handler answers it, it counts as
+    /// one message against them.
+    pub(super) async fn request(&self, request: Request<Bytes>) -> Option<Response<Bytes>> {
+        let written_bytes = Some(request.body().len()).filter(|_| !request.method().is_safe());
+        if written_bytes.is_some() {
+            self.try_wait_for_rate().await;
+        }
+        let handler = self.route.handler();
+        let answer =
+            self.run_charging_new_topics(async { handler.request(&self.session, request).await });
+        let answer = AssertUnwindSafe(answer).catch_unwind().await.unwrap_or_else(|panic| {
+            let route = &*self.route.template;
+            let panic = message_of(&*panic);
+            error!(route, panic, "handler panicked, request answered with 500");
+            Some(internal_error("the handler failed"))
+        });
+        if let (Some(bytes), Some(_)) = (written_bytes, &answer) {
+            self.charge(bytes, clock::now());
+        }
+        answer
+    }
+
+    /// Ends the session because its handler has returned `close`, and records each waiting push that this drops.
+    /// `running_push` is the push that the handler was running, if any.
+    pub(super) fn abort(&self, close: Close, running_push: Option<&PushKey>) {
+        let hub = self.session.hub();
+        let denial = Denial::of_close(RefusalCause::Handler, close.clone());
+        let aborted = hub.abort(self.id(), close, running_push);
+        for push in aborted.dropped {
+            let topic =
+                Envelope::topic_of(&push.message).and_then(|name| TopicName::parse(name).ok());
+            let subject =
+                topic.map_or_else(|| self.subject(), |topic| self.refused_client_in(&topic));
+            hub.gate().refusals().record_dropped_push(&subject, &denial, aborted.is_connected);
+        }
+    }
+
+    /// Runs a call and records its duration. If the client has sent it (`is_from_client`), first waits for the rate
+    /// limits.
+    ///
+    /// Skips the call if the application ends the session during that wait. If the call fails at the limit of topics,
+    /// records that as a refusal.
+    async fn serve<F>(
+        &self,
+        is_from_client: bool,
+        call: impl FnOnce(Instant) -> F,
+    ) -> Result<(), Close>
+    where
+        F: Future<Output = Result<(), Close>>,
+    {
+        let mut began = clock::now();
+        if is_from_client && self.must_wait(began) {
+            if !Box::pin(self.try_wait_for_rate()).await {
+                return Ok(());
+            }
+            began = clock::now();
+        }
+        // `run_charging_new_topics` holds copies of its argument, so it gets a pointer.
+        let result = self.run_charging_new_topics(pin!(call(began))).await;
+        self.session.hub().counters().end_call(began);
+        if let Err(close) = &result
+            && close.is_topic_limit()
+        {
+            let _ = self.refuse(close.clone());
+        }
+        result
+    }
+
+    /// Charges a client's message to its rate limits, and passes it to the handler of its path or of the channel that
+    /// it names. A raw route's handler runs again, after a pause, while it asks for a retry.
+    ///
+    /// This is for what no node stores: a plain message, a POST that waits for its answer, or a Socket.IO event. A stored
+    /// message goes to `push`.
+    async fn message(&self, call: Call, now: Instant) -> Result<(), Close> {
+        self.session.hub().counters().received();
+        self.charge(call.bytes(), now);
+        self.ensure_ready_called().await?;
+        if self.is_dismissed.load(Ordering::Relaxed) {
+            return Err(Refusal::new("the session is over").with_code(code::FORBIDDEN).into());
+        }
+        let current = CurrentCall::unstored(self.id(), call.awaits_acknowledgement());
+        current.during(self.run_unstored(call).inspect(|_| self.note_dismissal())).await
+    }
+
+    /// Records whether the handler that has just returned has dismissed this client.
+    pub(super) fn note_dismissal(&self) {
+        if CurrentCall::has_dismissed_caller() {
+            self.is_dismissed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    async fn run_unstored(&self, call: Call) -> Result<(), Close> {
+        if self.is_channel && !call.is_channel_envelope() {
+            return Box::pin(self.call_own_channel(call)).await;
+        }
+        let Call::Message(message) = &call else {
+            return self.route.handler().call(&self.session, call).await;
+        };
+        if call.is_channel_envelope() {
+            // Without a key, the message is never retried or left to another node, which is what `None` would mean.
+            // The future is boxed, so that other messages reserve no memory.
+            let push_key = None;
+            return Box::pin(self.handle_envelope(message, push_key)).await.unwrap_or(Ok(()));
+        }
+        let mut retries = Retries::default();
+        loop {
+            let result = self.call_handler(Call::Message(message.clone())).await;
+            match retries.pause_after(&result) {
+                Some(pause) if self.try_wait_before_retry(&result, pause).await => {}
+                _ => return result,
+            }
+        }
+    }
+
+    /// Runs the handler once for a client's message.
+    pub(super) async fn call_handler(&self, call: Call) -> Result<(), Close> {
+        CurrentCall::set_handler(&self.route.template, None);
+        self.route.handler().call(&self.session, call).await
+    }
+
+    /// Passes an event of the session, other than a message or a push, to the handler. Skips `Detached` and `Resumed`
+    /// if they are out of date. Before `Disconnect`, each of the session's channels gets `Unsubscribed`.
+    async fn dispatch(&self, call: Call) -> Result<(), Close> {
+        let hub = self.session.hub();
+        match call {
+            Call::Ready => self.ready().await,
+            Call::Request => Box::pin(self.answer_request()).await,
+            // The client may have reconnected or left since this was queued. Report its current state.
+            Call::Detached(_) => match hub.why_detached(self.id()) {
+                Some(why) => {
+                    // Pushes may still arrive from the session's last node, and their guards need the request.
+                    if hub.read(|core| core.is_taking_over(self.id())) {
+                        self.retain_http_request();
+                    }
+                    self.route.handler().call(&self.session, Call::Detached(why)).await
+                }
+                None => Ok(()),
+            },
+            Call::Resumed if hub.why_detached(self.id()).is_some() => Ok(()),
+            Call::Subscribed(_) | Call::Unsubscribed(_) => {
+                Box::pin(self.notify_channel_handler(call)).await
+            }
+            Call::Disconnect(_) if hub.gate().covers_any() => {
+                for topic in hub.read(|core| core.replica().channels_of(self.id())) {
+                    let _ = Box::pin(self.notify_channel_handler(Call::Unsubscribed(topic))).await; // The session is over.
+                }
+                self.route.handler().call(&self.session, call).await
+            }
+            _ => self.route.handler().call(&self.session, call).await,
+        }
+    }
+
+    /// Calls a channel's handler with `Subscribed` or `Unsubscribed`. A panic during `Subscribed` ends the channel.
+    async fn notify_channel_handler(&self, call: Call) -> Result<(), Close> {
+        let (Call::Subscribed(topic) | Call::Unsubscribed(topic)) = &call else { return Ok(()) };
+        let principal = self.session.latest_principal();
+        let channel = Self::new(self.session.directory(), self.id(), topic, principal.as_ref());
+        let Some(channel) = channel else { return Ok(()) };
+        let is_subscribing = matches!(call, Call::Subscribed(_));
+        channel.call_channel_handler(self, call).await.unwrap_or_else(|Panicked| {
+            if is_subscribing {
+                self.end_channel(channel.session.path().clone(), Panicked.to_close().to_refusal());
+            }
+            Ok(())
+        })
+    }
+
+    /// Calls this channel's handler with a message from `sender`, the session at the path where the client is
+    /// connected. If the channel has other rate limit buckets than that path, they are charged too.
+    pub(super) async fn handle_channel_call(&self, sender: &Self, call: Call) -> Result<(), Close> {
+        if self.bucket_owner != sender.bucket_owner {
+            if !self.try_wait_for_rate().await {
+                return Ok(());
+            }
+            self.charge(call.bytes(), clock::now());
+        }
+        self.call_channel_handler(sender, call)
+            .await
+            .unwrap_or_else(|panicked| Err(panicked.to_close()))
+    }
+
+    /// Calls this channel's handler, and catches a panic. Sets `sender.channel_route`, so that `sender` logs a failure
+    /// under this route.
+    async fn call_channel_handler(
+        &self,
+        sender: &Self,
+        call: Call,
+    ) -> Result<Result<(), Close>, Panicked> {
+        *sender.channel_route.lock() = Some(Arc::clone(&self.route));
+        let calling = self.call_handler(call);
+        let result = AssertUnwindSafe(self.run_charging_new_topics(calling)).catch_unwind().await;
+        if matches!(result, Ok(Ok(()))) {
+            *sender.channel_route.lock() = None;
+        }
+        result.map_err(|panic| {
+            let (route, topic) = (&*self.route.template, self.session.path().as_str());
+            let panic = message_of(&*panic);
+            quietly(|| {
+                error!(route, topic, panic, "handler of a channel panicked, session goes on")
+            });
+            Panicked
+        })
+    }
+
+    /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
+    pub(super) async fn ensure_ready_called(&self) -> Result<(), Close> {
+        if self.is_ready_done.load(Ordering::Relaxed) {
+            Ok(())
+        } else {
+            Box::pin(self.ready()).await
+        }
+    }
+
+    /// Calls the handler's `ready` for the session, unless a node has done so. If another node may be calling it now,
+    /// first waits a while for that node. Fails if `ready` refuses the client, or if the session ended before it was
+    /// ready.
+    async fn ready(&self) -> Result<(), Close> {
+        let id = self.id();
+        let hub = self.session.hub();
+        if hub.read(|core| may_be_ready_elsewhere(core, id)) {
+            // Boxed, because this is rare, and the timer would enlarge every call's future.
+            let ready_settled = hub.until_reported(|core| !may_be_ready_elsewhere(core, id));
+            let _ = Box::pin(tokio::time::timeout(READY_ELSEWHERE_TIMEOUT, ready_settled)).await;
+        }
+        // `ready_flag` says whether a node has called `ready`. It is `None` if this node does not know the session.
+        let (is_open, ready_flag) = hub.read(|core| {
+            let replica = core.replica();
+            (
+                replica.session(id).is_some(),
+                replica.session_or_closed(id).map(|record| record.ready),
+            )
+        });
+        if ready_flag == Some(false) && !is_open {
+            // `ready` may have refused the client on another node.
+            return Err(Close::of_message(
+                CloseCode::Normal,
+                "the session is over",
+                "the session ended before it was ready",
+            ));
+        }
+        if ready_flag == Some(false) {
+            let ready = self.route.handler().call(&self.session, Call::Ready).await;
+            ready.map_err(|close| self.refuse(close))?;
+            let has_topics = hub.with(|core, now| {
+                core.set_ready(id, now);
+                let topics = core.replica().topics();
+                let mut joined = core.replica().topics_of(id).iter();
+                joined.any(|&topic| topics.get(topic).name.private_session().is_none())
+            });
+            if !has_topics {
+                self.route.log_no_topics();
+            }
+        }
+        // If this node does not know the session yet, it may be replicated here later and still need `ready`.
+        self.is_ready_done.store(ready_flag.is_some(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Records an error of `ready`. Any such error ends the session, because a session that has not joined its
+    /// topics is useless.
+    fn refuse(&self, close: Close) -> Close {
+        let cause = if close.is_topic_limit() { RefusalCause::Topics } else { RefusalCause::Ready };
+        let refusals = self.session.hub().gate().refusals();
+        refusals.refuse(&self.subject(), Denial::of_close(cause, close)).close().clone()
+    }
+
+    /// Returns whether [`try_wait_for_rate`](Self::try_wait_for_rate) would wait.
+    fn must_wait(&self, now: Instant) -> bool {
+        let hub = self.session.hub();
+        hub.load().is_behind(now) || hub.gate().limiter().wait(self.bucket_owner, now).is_some()
+    }
+
+    /// Returns the rate that the client has used up, if this is a channel of an `App` with a rate of its own.
+    pub(super) fn exceeded_own_rate(&self, sender: &Self) -> Option<RefusalCause> {
+        if !self.is_channel || self.bucket_owner == sender.bucket_owner {
+            return None;
+        }
+        let limiter = self.session.hub().gate().limiter();
+        limiter.wait(self.bucket_owner, clock::now()).map(|(_, cause)| cause)
+    }
+
+    /// Waits until the node has capacity and the client's rate limits allow its next message. Returns false if the
+    /// client is over its limits and the application has ended the session: the caller then drops the message, so that
+    /// the backlog of a flooding client is not worked off.
+    async fn try_wait_for_rate(&self) -> bool {
+        let directory = self.session.directory();
+        directory.hub.load().wait_for_capacity().await;
+        if directory.hub.gate().limiter().wait(self.bucket_owner, clock::now()).is_none() {
+            return true;
+        }
+        let is_dismissed = || {
+            let closed = directory.hub.read(|core| core.replica().closed(self.id()));
+            closed.is_some_and(|closed| closed.reason == CloseReason::Application)
+        };
+        if !is_dismissed() {
+            Box::pin(directory.wait_for_rate_limits(self.bucket_owner, &self.subject())).await;
+        }
+        !is_dismissed()
+    }
+
+    pub(super) fn charge(&self, bytes: usize, now: Instant) {
+        self.session.hub().gate().limiter().charge_message(self.bucket_owner, bytes, now);
+    }
+
+    fn run_charging_new_topics<T>(&self, call: impl Future<Output = T>) -> impl Future<Output = T> {
+        self.session.directory().run_charging_new_topics(self.bucket_owner, call)
+    }
+
+    /// Describes this client at its own path, for refusal statistics and logs.
+    pub(super) fn subject(&self) -> RefusedClient {
+        RefusedClient {
+            route: Some(Arc::clone(&self.route.template)),
+            topic: Some(self.session.path().clone()),
+            principal: self.session.principal().cloned(),
+            session: Some(self.id()),
+        }
+    }
+
+    /// Describes this client in one of its channels, for refusal statistics and logs.
+    pub(super) fn refused_client_in(&self, topic: &TopicName) -> RefusedClient {
+        let route = self.session.directory().table.sessions_at(topic);
+        let route = route.map(|route| Arc::clone(&route.template));
+        RefusedClient { route, topic: Some(topic.clone()), ..self.subject() }
+    }
+}
+
+/// The handler of a channel has panicked, which fails only that call.
+struct Panicked;
+
+impl Panicked {
+    fn to_close(&self) -> Close {
+        let close = Close::of_message(CloseCode::Internal, "the handler failed", "it has panicked");
+        close.or_code(code::INTERNAL)
+    }
+}
+
+impl Drop for BoundSession {
+    fn drop(&mut self) {
+        self.session.directory().requesters.release(self.id());
+    }
+}
+
+impl BoundHandler for BoundSession {
+    /// Each kind of call has a future of its own, so that the frequent ones allocate no room for the others.
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
+        let is_from_client = matches!(call, Call::Push | Call::Request) || call.is_message();
+        match call {
+            Call::Push => Box::pin(self.serve(is_from_client, |_| self.push())),
+            _ if call.is_message() => {
+                Box::pin(self.serve(is_from_client, |now| self.message(call, now)))
+            }
+            _ => Box::pin(self.serve(is_from_client, |_| self.dispatch(call))),
+        }
+    }
+
+    fn end(&self, close: Close) {
+        self.abort(close, None);
+    }
+
+    fn record_displaced(&self, call: &Call) {
+        let Call::Message(message) = call else { return };
+        let topic = Envelope::topic_of(message).and_then(|name| TopicName::parse(name).ok());
+        let subject = topic.map_or_else(|| self.subject(), |topic| self.refused_client_in(&topic));
+        let why = "too many calls of its client wait for a handler";
+        self.record_dropped_fleeting(&subject, RefusalCause::Handler, why);
+    }
+
+    /// Logs a handler's error, refusal or panic, under the route of the channel that failed or else the session's own.
+    /// Repeated warnings are throttled, and carry a count. The session's id is shortened to eight characters.
+    fn log(&self, fault: HandlerFault<'_>) {
+        let failed_route =
+            self.channel_route.lock().take().unwrap_or_else(|| Arc::clone(&self.route));
+        let route = &*failed_route.template;
+        let session = self.session.id().to_string();
+        let session = &session[..8];
+        match fault {
+            HandlerFault::Error(Close { code, reason, .. }) => {
+                if let Some(sessions) = failed_route.close_warnings.count(clock::now()) {
+                    warn!(route, session, ?code, %reason, sessions, "handler ended the session");
+                }
+            }
+            HandlerFault::Message(cause) => {
+                if let Some(messages) = failed_route.failure_warnings.count(clock::now()) {
+                    warn!(route, session, cause, messages, "handler failed, session goes on");
+                }
+            }
+            HandlerFault::Refusal(cause) => debug!(route, session, cause, "message refused"),
+            HandlerFault::Panic(panic) => {
+                error!(route, session, panic, "handler panicked, session closed (1011)");
+            }
+        }
+    }
+}
+
+impl ClusterLookup {
+    /// Waits until a client's rate limits allow its next message, or the node shuts down.
+    pub(super) async fn wait_for_rate_limits(
+        &self,
+        bucket_owner: BucketOwner,
+        subject: &RefusedClient,
+    ) {
+        let gate = self.hub.gate();
+        while let Some((wait, cause)) = gate.limiter().wait(bucket_owner, clock::now()) {
+            gate.refusals().slow(subject, cause);
+            if self.clients.until_cancelled(tokio::time::sleep(wait)).await.is_none() {
+                return;
+            }
+        }
+    }
+
+    /// Runs a handler's `call`, and counts the topics that it creates against the client's rate limit for new topics.
+    pub(super) async fn run_charging_new_topics<T>(
+        &self,
+        bucket_owner: BucketOwner,
+        call: impl Future<Output = T>,
+    ) -> T {
+        let (result, topics) = counting_topics(call).await;
+        if topics > 0 {
+            self.hub.gate().limiter().charge_topics(bucket_owner, topics, clock::now());
+        }
+        result
+    }
+}
+
+/// Returns whether another node may have called `ready` for a session without this node knowing yet. A client can
+/// arrive before that fact is replicated.
+fn may_be_ready_elsewhere(core: &Core, id: SessionId) -> bool {
+    core.replica().session(id).is_some_and(|session| {
+        !session.ready && (core.is_linked(session.claim.node) || core.is_taking_over(id))
+    })
+}

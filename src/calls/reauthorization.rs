@@ -1,0 +1,204 @@
+//! Asks the gate again about the topics that a client has chosen: on each new connection, by any transport, and
+//! whenever the client shows other claims. The core [holds](Core::held_topics) their messages meanwhile.
+//!
+//! A *requester* is a client's HTTP request with its user. A *permit* is the gate's proof that it has admitted a
+//! client. A `Choice` is the record of who asked for a session's join to a topic, and with which options.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+use tracing::Span;
+
+use super::ClusterLookup;
+use crate::{
+    api::{directory::has_same_user_and_claims, users::topic_of},
+    hub::{AccessPermit, Denial, Gate, Intent, RefusalCause, RefusedClient, Requester},
+    id::{SessionId, TopicName},
+    message::{Refusal, refusal::code},
+    proto::{
+        AttachmentKey, Backoff, Choice, Core,
+        wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
+    },
+    server,
+};
+
+/// How long the answer to a client that returns waits for the guards. Slower ones decide while it reads the rest.
+const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pauses before a guard that could not decide is asked again.
+pub(super) const GUARD_BACKOFF: Backoff = Backoff::from_millis(125, 2_000);
+
+const NOT_OPEN: &str =
+    "no client may subscribe to this topic: cover it with `App::channel` or `Builder::authorize`";
+
+impl ClusterLookup {
+    /// Asks the gate whether a client may use the channel `topic`. Refuses a topic that no guard covers. If the channel
+    /// has a shared state, also starts the periodic check of its version.
+    pub(super) async fn admit_to_channel(
+        self: &Arc<Self>,
+        requester: &Requester,
+        topic: &TopicName,
+        intent: Intent,
+    ) -> Result<AccessPermit, Denial> {
+        self.check_is_channel(requester, topic)?;
+        let permit = self.hub.gate().admit(&self.hub, self, requester, topic, intent).await?;
+        self.watch_version(topic, requester);
+        Ok(permit)
+    }
+
+    /// Refuses a topic that cannot be a channel, and records the refusal. A channel's name begins with a slash, and a
+    /// guard covers it.
+    pub(super) fn check_is_channel(
+        &self,
+        requester: &Requester,
+        topic: &TopicName,
+    ) -> Result<(), Denial> {
+        let gate = self.hub.gate();
+        if topic.starts_with('/') && gate.covers(topic) {
+            return Ok(());
+        }
+        let principal = requester.holder().principal.clone();
+        let subject =
+            RefusedClient { topic: Some(topic.clone()), principal, ..RefusedClient::default() };
+        let denial = if gate.channels.is_empty() {
+            Denial::new(RefusalCause::Guard, NOT_OPEN)
+        } else {
+            Refusal::new("there is no such channel").with_code(code::NOT_FOUND).into()
+        };
+        Err(gate.refusals().refuse(&subject, denial))
+    }
+
+    /// Asks the guards again about each topic whose delivery is held back for the session's new connection `key`.
+    /// Returns `None` if there is no such topic. Otherwise the future waits until each topic has had a first answer, or
+    /// for `FIRST_ROUND_TIMEOUT`.
+    pub(super) fn resume_channels(
+        self: &Arc<Self>,
+        session: SessionId,
+        key: AttachmentKey,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let held: Vec<_> = self.hub.with(|core, now| {
+            let held = core.held_topics(key).cloned().collect();
+            add_missing_channel_records(core, self.hub.gate(), session, now); // The core reports the added channels.
+            held
+        });
+        if held.is_empty() {
+            return None;
+        }
+        // Nothing is sent on this channel. `recv` returns once each task has dropped its sender.
+        let (pending_sender, mut first_answers) = mpsc::channel::<()>(1);
+        for topic in held {
+            self.spawn_reauthorization(session, topic, Some(pending_sender.clone()));
+        }
+        Some(Box::pin(async move {
+            let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, first_answers.recv()).await;
+        }))
+    }
+
+    /// Starts a task that asks the gate whether a session may still read a topic whose delivery is held back. The task
+    /// retries until the gate decides, or the connection ends. It drops `first_answer_signal` after the first answer,
+    /// which signals that answer to a waiting caller.
+    pub(super) fn spawn_reauthorization(
+        self: &Arc<Self>,
+        session: SessionId,
+        topic: TopicName,
+        mut first_answer_signal: Option<mpsc::Sender<()>>,
+    ) {
+        let Some(key) = self.hub.read(|core| core.attachment_of(session)) else { return };
+        let directory = Arc::clone(self);
+        self.hub.tasks().spawn(Span::current(), async move {
+            let checking = async {
+                for pause in GUARD_BACKOFF.pauses() {
+                    if directory.try_reauthorize(session, key, &topic).await {
+                        return;
+                    }
+                    first_answer_signal.take();
+                    tokio::time::sleep(pause).await;
+                }
+            };
+            directory.hub.tasks().until_cancelled(checking).await;
+        });
+    }
+
+    /// Asks the gate once whether the connection `key` may still read a topic whose delivery is held back. If so,
+    /// resumes delivery and presence updates. If the gate refuses, removes the session from the topic.
+    ///
+    /// Returns false if the gate must be asked again: it could not decide, the client's request is not stored yet, or
+    /// the user or claims changed meanwhile.
+    async fn try_reauthorize(
+        self: &Arc<Self>,
+        session: SessionId,
+        key: AttachmentKey,
+        topic: &TopicName,
+    ) -> bool {
+        let held = |core: &Core| {
+            core.held_topics(key).find(|held| *held == topic)?;
+            Some(core.replica().membership(session, topic)?.choice)
+        };
+        let (Some(choice), Some(client)) = (self.hub.read(held), self.session(session)) else {
+            return true; // The topic is no longer held back, or the session is gone.
+        };
+        let Some(requester) = client.requester_for_channels() else { return false };
+        let intent = Intent::Further { is_write: false };
+        let answer = if topic.starts_with(USERS) {
+            Ok(()) // The session belongs to this user.
+        } else if choice.has(Choice::CHANNEL) {
+            let permit = self.admit_to_channel(&requester, topic, intent).await;
+            permit.map(|permit| permit.show(&self.hub, session))
+        } else {
+            self.hub.gate().admit(&self.hub, self, &requester, topic, intent).await.map(drop)
+        };
+        if !has_same_user_and_claims(&requester, &client.requester()) {
+            return false;
+        }
+        // `None` if the gate has not decided. Otherwise it says whether the client gets presence updates.
+        let shows_presence = self.hub.with(|core, now| match answer {
+            Ok(()) => {
+                core.admit(key, topic);
+                let choice = core.replica().choice(session, topic);
+                Some(choice.is_some_and(|choice| choice.has(Choice::CHANNEL_WITH_PRESENCE)))
+            }
+            Err(denial) if denial.is_decision() && core.session_of(key).is_some() => {
+                // This fails only if the node is leaving. The next one asks again.
+                let _ =
+                    core.withdraw_choice(session, topic, Some(&denial.to_refusal().encode()), now);
+                Some(false)
+            }
+            Err(_) => None,
+        });
+        if let Some(sharing) = self.presence_sharing(topic).filter(|_| shows_presence == Some(true))
+        {
+            server::presence::start_channel_presence(&self.hub, key, topic, sharing);
+        }
+        shows_presence.is_some()
+    }
+}
+
+/// Adds the missing channel records of a session that joined on a node of version `784da0be`. That version wrote none.
+/// It treated each guarded topic as a channel if the session had the channel attribute.
+pub(super) fn add_missing_channel_records(
+    core: &mut Core,
+    gate: &Gate,
+    session: SessionId,
+    now: Instant,
+) {
+    let replica = core.replica();
+    let Some(kind) = replica.attributes(session).and_then(|all| all.get(ATTRIBUTE)) else { return };
+    let choice =
+        if **kind == *WITH_PRESENCE { Choice::CHANNEL_WITH_PRESENCE } else { Choice::CHANNEL };
+    let user = replica.session(session).and_then(|known| known.holder.principal.as_ref());
+    let mut topics = replica.further_topics(session);
+    topics.retain(|topic| {
+        replica.choice(session, topic) == Some(Choice::UNRECORDED)
+            && (topic.starts_with('/') && gate.covers(topic)
+                || user.is_some_and(|user| topic_of(user) == *topic))
+    });
+    for topic in topics {
+        // The session is a member already, so this join only records `choice`. It fails if this node is leaving.
+        let resume_point = None;
+        let _ = core.join_from(session, &topic, choice, resume_point, now);
+    }
+}
