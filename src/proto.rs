@@ -126,6 +126,8 @@ pub use replication::{
 };
 #[cfg(feature = "node")]
 pub(crate) use sessions::audience::Identity;
+#[cfg(feature = "node")]
+pub(crate) use sessions::close::call_error::{CallError, FailedCall, FailureKind};
 #[cfg(feature = "socketio")]
 pub(crate) use sessions::offsets::{Offsets, in_order};
 pub(crate) use sessions::shown::ShownBy;
@@ -133,11 +135,12 @@ pub use sessions::{
     attributes::{Attribute, Attributes},
     audience::{Audience, AudienceKey, Person},
     choice::Choice,
+    close::{Close, CloseCode},
     dismissal::{Dismissal, Dismissed},
     pace::Pace,
     session::{
-        Close, CloseCode, CloseReason, Closed, Detachment, Holder, Membership, Presence, Released,
-        SessionRecord, SessionState, Stamp,
+        CloseReason, Closed, Detachment, Holder, Membership, Presence, Released, SessionRecord,
+        SessionState, Stamp,
     },
 };
 pub use time::Time;

@@ -16,7 +16,7 @@ use crate::{
     hub::{Call, Denial, Requester},
     id::TopicName,
     message::Message,
-    proto::{Close, CloseReason, Detachment, Gap},
+    proto::{CallError, Close, CloseReason, Detachment, Gap},
 };
 
 pub use errors::HandlerError;
@@ -273,7 +273,8 @@ pub(crate) trait AnyHandler: Send + Sync {
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>>;
 
-    fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>>;
+    fn call<'a>(&'a self, session: &'a Session, call: Call)
+    -> BoxFuture<'a, Result<(), CallError>>;
 }
 
 impl<H: Handler> AnyHandler for H {
@@ -294,12 +295,16 @@ impl<H: Handler> AnyHandler for H {
     }
 
     /// Passes one event of a session to the matching method of the application's `Handler`, and returns its result.
-    fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>> {
+    fn call<'a>(
+        &'a self,
+        session: &'a Session,
+        call: Call,
+    ) -> BoxFuture<'a, Result<(), CallError>> {
         Box::pin(async move {
             match call {
-                Call::Ready => return self.ready(session).await,
+                Call::Ready => self.ready(session).await?,
                 Call::Message(message) | Call::Asked(message, _) => {
-                    return self.message(session, message).await;
+                    self.message(session, message).await?;
                 }
                 Call::Heartbeat => self.heartbeat(session).await,
                 Call::Detached(why) => self.detached(session, why).await,
@@ -456,11 +461,11 @@ impl BoxHandler {
 
 impl Handler for BoxHandler {
     async fn ready(&self, session: &Session) -> Result<(), Close> {
-        self.0.call(session, Call::Ready).await
+        Ok(self.0.call(session, Call::Ready).await?)
     }
 
     async fn message(&self, session: &Session, message: Message) -> Result<(), Close> {
-        self.0.call(session, Call::Message(message)).await
+        Ok(self.0.call(session, Call::Message(message)).await?)
     }
 
     async fn request(&self, session: &Session, request: Request<Bytes>) -> Option<Response<Bytes>> {

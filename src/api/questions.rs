@@ -12,7 +12,7 @@ use crate::{
     hub::{current_question, set_answered},
     id::{Answer, Cause, PushKey},
     message::{AnswerError, Message},
-    proto::Close,
+    proto::CallError,
 };
 
 impl Session {
@@ -61,12 +61,12 @@ impl Session {
     /// A client may retry a push after its answer has been dropped, and must still learn that it has failed. So a failure
     /// is also recorded among the session's push keys, which last longer: one marker key says that the push has failed, and
     /// a second one that the failure is temporary. `proto::replica::answers` reads them.
-    pub(crate) fn conclude(&self, result: &Result<(), Close>) {
+    pub(crate) fn conclude(&self, result: &Result<(), CallError>) {
         let Some(question) = current_question(self.id()) else { return };
         let (answer, message) = match result {
             Ok(()) => (Answer::Nothing, Message::text("")),
-            Err(close) if close.failure.is_some() => {
-                let refusal = close.to_refusal();
+            Err(CallError::Failed(failed)) => {
+                let refusal = failed.answer.to_refusal();
                 let temporary_marker =
                     question.temporary_failure_key().filter(|_| refusal.is_temporary());
                 for marker in question.failed().into_iter().chain(temporary_marker) {
@@ -74,7 +74,7 @@ impl Session {
                 }
                 (Answer::Refusal, Message::text(refusal.encode()))
             }
-            Err(_) => return,
+            Err(CallError::EndsSession { .. }) => return,
         };
         // This fails if the node is shutting down. The session's next node then handles the push and answers.
         let _ = self.answer_to(question, answer, message);

@@ -24,7 +24,10 @@ use crate::{
     base::clock,
     id::{SessionId, TopicName},
     message::Message,
-    proto::{Close, CloseCode, CloseReason, Core, Detachment, Position, Refused, SessionState},
+    proto::{
+        CallError, Close, CloseCode, CloseReason, Core, Detachment, FailedCall, Position, Refused,
+        SessionState,
+    },
 };
 
 /// The attribute with the rooms of a session.
@@ -212,12 +215,12 @@ impl Handler for Rooms {
             Ok(ClientFrame::Act { room, action }) => (self.act(session, &room, action).await, room),
             Err(error) => {
                 let close =
-                    Close::of_message(CloseCode::Policy, error.to_string(), "invalid frame");
+                    FailedCall::new(CloseCode::Policy, error.to_string(), "invalid frame").into();
                 (Err(close), String::new())
             }
         };
         if let Err(close) = &done
-            && close.failure.is_some()
+            && matches!(close.clone().into(), CallError::Failed(_))
         {
             session
                 .send(RoomsDialect::Members.encode(&room, &ServerFrame::Error(&close.reason)))

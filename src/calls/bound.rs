@@ -2,10 +2,6 @@
 //!
 //! A rate limit delays the next call, and so does a node that is behind. The client's mailbox then fills, and its
 //! transport stops reading, as it does for a slow handler. So one wait here slows every transport, and drops nothing.
-//!
-//! An *envelope* wraps a client's push to a channel, or its request to subscribe and unsubscribe. A *permit* is the
-//! gate's proof that it has admitted a client. A *bucket owner* says whose rate limits a message counts against, and to
-//! *charge* is to count it. A `Close` with a `failure` fails one message. Any other ends the session.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -20,7 +16,6 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
-use parking_lot::Mutex;
 
 use super::permission_cache::CachedPermissions;
 use crate::{
@@ -40,7 +35,10 @@ use crate::{
     },
     id::{Principal, PushKey, SessionId, TopicName},
     message::{Refusal, refusal::code},
-    proto::{Close, CloseCode, CloseReason, Core, wire::channels::Envelope},
+    proto::{
+        CallError, Close, CloseCode, CloseReason, Core, FailedCall, FailureKind,
+        wire::channels::Envelope,
+    },
 };
 
 /// How long to wait for another node's call of `ready`, before this node calls it too.
@@ -55,8 +53,6 @@ pub(super) struct BoundSession {
     /// True if the session's own path is a channel of an `App`. Its messages then pass the gate as those to any channel
     /// do.
     pub(super) is_channel: bool,
-    /// The route of the channel whose handler runs, or has just failed.
-    channel_route: Mutex<Option<Arc<SessionRoute>>>,
     /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
     /// to check.
     is_ready_done: AtomicBool,
@@ -104,7 +100,6 @@ impl BoundSession {
             is_channel: route.handler().is_channel(),
             route,
             permissions: CachedPermissions::default(),
-            channel_route: Mutex::default(),
             is_ready_done: false.into(),
             has_handed_over_push: false.into(),
             is_dismissed: false.into(),
@@ -179,9 +174,9 @@ impl BoundSession {
         &self,
         is_from_client: bool,
         call: impl FnOnce(Instant) -> F,
-    ) -> Result<(), Close>
+    ) -> Result<(), CallError>
     where
-        F: Future<Output = Result<(), Close>>,
+        F: Future<Output = Result<(), CallError>>,
     {
         let mut began = clock::now();
         if is_from_client && self.must_wait(began) {
@@ -193,10 +188,10 @@ impl BoundSession {
         // `run_charging_new_topics` holds copies of its argument, so it gets a pointer.
         let result = self.run_charging_new_topics(pin!(call(began))).await;
         self.session.hub().counters().end_call(began);
-        if let Err(close) = &result
-            && close.is_topic_limit()
+        if let Err(error) = &result
+            && error.kind() == FailureKind::TopicLimit
         {
-            let _ = self.refuse(close.clone());
+            let _ = self.refuse(error);
         }
         result
     }
@@ -206,7 +201,7 @@ impl BoundSession {
     ///
     /// This is for what no node stores: a plain message, a POST that waits for its answer, or a Socket.IO event. A stored
     /// message goes to `push`.
-    async fn message(&self, call: Call, now: Instant) -> Result<(), Close> {
+    async fn message(&self, call: Call, now: Instant) -> Result<(), CallError> {
         self.session.hub().counters().received();
         self.charge(call.bytes(), now);
         self.ensure_ready_called().await?;
@@ -224,7 +219,7 @@ impl BoundSession {
         }
     }
 
-    async fn run_unstored(&self, call: Call) -> Result<(), Close> {
+    async fn run_unstored(&self, call: Call) -> Result<(), CallError> {
         if self.is_channel && !call.is_channel_envelope() {
             return Box::pin(self.call_own_channel(call)).await;
         }
@@ -248,14 +243,14 @@ impl BoundSession {
     }
 
     /// Runs the handler once for a client's message.
-    pub(super) async fn call_handler(&self, call: Call) -> Result<(), Close> {
+    pub(super) async fn call_handler(&self, call: Call) -> Result<(), CallError> {
         CurrentCall::set_handler(&self.route.template, None);
         self.route.handler().call(&self.session, call).await
     }
 
     /// Passes an event of the session, other than a message or a push, to the handler. Skips `Detached` and `Resumed`
     /// if they are out of date. Before `Disconnect`, each of the session's channels gets `Unsubscribed`.
-    async fn dispatch(&self, call: Call) -> Result<(), Close> {
+    async fn dispatch(&self, call: Call) -> Result<(), CallError> {
         let hub = self.session.hub();
         match call {
             Call::Ready => self.ready().await,
@@ -286,15 +281,18 @@ impl BoundSession {
     }
 
     /// Calls a channel's handler with `Subscribed` or `Unsubscribed`. A panic during `Subscribed` ends the channel.
-    async fn notify_channel_handler(&self, call: Call) -> Result<(), Close> {
+    async fn notify_channel_handler(&self, call: Call) -> Result<(), CallError> {
         let (Call::Subscribed(topic) | Call::Unsubscribed(topic)) = &call else { return Ok(()) };
         let principal = self.session.latest_principal();
         let channel = Self::new(self.session.directory(), self.id(), topic, principal.as_ref());
         let Some(channel) = channel else { return Ok(()) };
         let is_subscribing = matches!(call, Call::Subscribed(_));
-        channel.call_channel_handler(self, call).await.unwrap_or_else(|Panicked| {
+        channel.call_channel_handler(call).await.unwrap_or_else(|Panicked| {
             if is_subscribing {
-                self.end_channel(channel.session.path().clone(), Panicked.to_close().to_refusal());
+                self.end_channel(
+                    channel.session.path().clone(),
+                    Panicked.to_error().answer().to_refusal(),
+                );
             }
             Ok(())
         })
@@ -302,31 +300,27 @@ impl BoundSession {
 
     /// Calls this channel's handler with a message from `sender`, the session at the path where the client is
     /// connected. If the channel has other rate limit buckets than that path, they are charged too.
-    pub(super) async fn handle_channel_call(&self, sender: &Self, call: Call) -> Result<(), Close> {
+    pub(super) async fn handle_channel_call(
+        &self,
+        sender: &Self,
+        call: Call,
+    ) -> Result<(), CallError> {
         if self.bucket_owner != sender.bucket_owner {
             if !self.try_wait_for_rate().await {
                 return Ok(());
             }
             self.charge(call.bytes(), clock::now());
         }
-        self.call_channel_handler(sender, call)
+        self.call_channel_handler(call)
             .await
-            .unwrap_or_else(|panicked| Err(panicked.to_close()))
+            .unwrap_or_else(|panicked| Err(panicked.to_error().in_channel(self.session.path())))
     }
 
-    /// Calls this channel's handler, and catches a panic. Sets `sender.channel_route`, so that `sender` logs a failure
-    /// under this route.
-    async fn call_channel_handler(
-        &self,
-        sender: &Self,
-        call: Call,
-    ) -> Result<Result<(), Close>, Panicked> {
-        *sender.channel_route.lock() = Some(Arc::clone(&self.route));
+    /// Calls this channel's handler, and catches a panic.
+    async fn call_channel_handler(&self, call: Call) -> Result<Result<(), CallError>, Panicked> {
         let calling = self.call_handler(call);
         let result = AssertUnwindSafe(self.run_charging_new_topics(calling)).catch_unwind().await;
-        if matches!(result, Ok(Ok(()))) {
-            *sender.channel_route.lock() = None;
-        }
+        let result = result.map(|ran| ran.map_err(|error| error.in_channel(self.session.path())));
         result.map_err(|panic| {
             let (route, topic) = (&*self.route.template, self.session.path().as_str());
             let panic = message_of(&*panic);
@@ -338,7 +332,7 @@ impl BoundSession {
     }
 
     /// Calls [`ready`](Self::ready) before a message, unless it is known to be done.
-    pub(super) async fn ensure_ready_called(&self) -> Result<(), Close> {
+    pub(super) async fn ensure_ready_called(&self) -> Result<(), CallError> {
         if self.is_ready_done.load(Ordering::Relaxed) {
             Ok(())
         } else {
@@ -349,7 +343,7 @@ impl BoundSession {
     /// Calls the handler's `ready` for the session, unless a node has done so. If another node may be calling it now,
     /// first waits a while for that node. Fails if `ready` refuses the client, or if the session ended before it was
     /// ready.
-    async fn ready(&self) -> Result<(), Close> {
+    async fn ready(&self) -> Result<(), CallError> {
         let id = self.id();
         let hub = self.session.hub();
         if hub.read(|core| may_be_ready_elsewhere(core, id)) {
@@ -367,15 +361,16 @@ impl BoundSession {
         });
         if ready_flag == Some(false) && !is_open {
             // `ready` may have refused the client on another node.
-            return Err(Close::of_message(
+            return Err(FailedCall::new(
                 CloseCode::Normal,
                 "the session is over",
                 "the session ended before it was ready",
-            ));
+            )
+            .into());
         }
         if ready_flag == Some(false) {
             let ready = self.route.handler().call(&self.session, Call::Ready).await;
-            ready.map_err(|close| self.refuse(close))?;
+            ready.map_err(|error| self.refuse(&error))?;
             let has_topics = hub.with(|core, now| {
                 core.set_ready(id, now);
                 let topics = core.replica().topics();
@@ -393,10 +388,17 @@ impl BoundSession {
 
     /// Records an error of `ready`. Any such error ends the session, because a session that has not joined its
     /// topics is useless.
-    fn refuse(&self, close: Close) -> Close {
-        let cause = if close.is_topic_limit() { RefusalCause::Topics } else { RefusalCause::Ready };
+    fn refuse(&self, error: &CallError) -> Close {
+        let cause = if error.kind() == FailureKind::TopicLimit {
+            RefusalCause::Topics
+        } else {
+            RefusalCause::Ready
+        };
         let refusals = self.session.hub().gate().refusals();
-        refusals.refuse(&self.subject(), Denial::of_close(cause, close)).close().clone()
+        refusals
+            .refuse(&self.subject(), Denial::of_close(cause, error.answer().clone()))
+            .close()
+            .clone()
     }
 
     /// Returns whether [`try_wait_for_rate`](Self::try_wait_for_rate) would wait.
@@ -463,9 +465,9 @@ impl BoundSession {
 struct Panicked;
 
 impl Panicked {
-    fn to_close(&self) -> Close {
-        let close = Close::of_message(CloseCode::Internal, "the handler failed", "it has panicked");
-        close.or_code(code::INTERNAL)
+    fn to_error(&self) -> CallError {
+        let failed = FailedCall::new(CloseCode::Internal, "the handler failed", "it has panicked");
+        failed.or_code(code::INTERNAL).into()
     }
 }
 
@@ -477,7 +479,7 @@ impl Drop for BoundSession {
 
 impl BoundHandler for BoundSession {
     /// Each kind of call has a future of its own, so that the frequent ones allocate no room for the others.
-    fn call(&self, call: Call) -> BoxFuture<'_, Result<(), Close>> {
+    fn call(&self, call: Call) -> BoxFuture<'_, Result<(), CallError>> {
         let is_from_client = matches!(call, Call::Push | Call::Request) || call.is_message();
         match call {
             Call::Push => Box::pin(self.serve(is_from_client, |_| self.push())),
@@ -503,23 +505,33 @@ impl BoundHandler for BoundSession {
     /// Logs a handler's error, refusal or panic, under the route of the channel that failed or else the session's own.
     /// Repeated warnings are throttled, and carry a count. The session's id is shortened to eight characters.
     fn log(&self, fault: HandlerFault<'_>) {
+        let channel = match fault {
+            HandlerFault::Error(error) => error.channel(),
+            HandlerFault::Panic(_) => None,
+        };
+        let table = &self.session.directory().table;
         let failed_route =
-            self.channel_route.lock().take().unwrap_or_else(|| Arc::clone(&self.route));
+            channel.and_then(|topic| table.sessions_at(topic)).unwrap_or(&self.route);
         let route = &*failed_route.template;
         let session = self.session.id().to_string();
         let session = &session[..8];
         match fault {
-            HandlerFault::Error(Close { code, reason, .. }) => {
+            HandlerFault::Error(CallError::EndsSession {
+                close: Close { code, reason, .. },
+                ..
+            }) => {
                 if let Some(sessions) = failed_route.close_warnings.count(clock::now()) {
                     warn!(route, session, ?code, %reason, sessions, "handler ended the session");
                 }
             }
-            HandlerFault::Message(cause) => {
-                if let Some(messages) = failed_route.failure_warnings.count(clock::now()) {
+            HandlerFault::Error(CallError::Failed(failed)) => {
+                let cause = &*failed.cause;
+                if failed.is_refusal() {
+                    debug!(route, session, cause, "message refused");
+                } else if let Some(messages) = failed_route.failure_warnings.count(clock::now()) {
                     warn!(route, session, cause, messages, "handler failed, session goes on");
                 }
             }
-            HandlerFault::Refusal(cause) => debug!(route, session, cause, "message refused"),
             HandlerFault::Panic(panic) => {
                 error!(route, session, panic, "handler panicked, session closed (1011)");
             }

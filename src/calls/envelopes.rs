@@ -32,7 +32,7 @@ use crate::{
     id::{Principal, PushKey, TopicName},
     message::{Message, refusal::code},
     proto::{
-        Close, CloseCode, Core,
+        CallError, Close, CloseCode, Core, FailedCall,
         wire::channels::{Envelope, Outcome},
     },
 };
@@ -75,7 +75,7 @@ impl BoundSession {
         &self,
         message: &Message,
         key: Option<&PushKey>,
-    ) -> Option<Result<(), Close>> {
+    ) -> Option<Result<(), CallError>> {
         let (topic, message) = match Envelope::decode(message) {
             Some(Envelope::Request(request)) => return Some(self.change_channels(request).await),
             Some(Envelope::Push { topic, message }) => (TopicName::parse(&topic), message),
@@ -101,7 +101,7 @@ impl BoundSession {
         topic: &TopicName,
         call: Call,
         key: Option<&PushKey>,
-    ) -> Option<Result<(), Close>> {
+    ) -> Option<Result<(), CallError>> {
         let is_fleeting = key.is_none() && matches!(call, Call::Message(_));
         let user = self.session.requester().holder().principal.clone();
         let permit = match key {
@@ -117,7 +117,7 @@ impl BoundSession {
                     self.report_denial(topic, key, &denial);
                 }
                 self.end_lost_channel(user.as_ref(), &denial);
-                return Some(Err(denial.to_failed_call()));
+                return Some(Err(denial.to_failed_call().into()));
             }
         };
         match Self::admitted(self.session.directory(), self.id(), &permit) {
@@ -159,15 +159,15 @@ impl BoundSession {
 
     /// Passes an ephemeral call from `sender` to this channel's handler, unless it exceeds the channel's rate. Records
     /// a call that no handler can take, because its client gets no answer.
-    async fn handle_fleeting_call(&self, sender: &Self, call: Call) -> Result<(), Close> {
+    async fn handle_fleeting_call(&self, sender: &Self, call: Call) -> Result<(), CallError> {
         // A call that waited for its rate would be stale, and would delay all calls behind it.
         if let Some(cause) = self.exceeded_own_rate(sender) {
             self.record_dropped_fleeting(&self.subject(), cause, "it exceeds its channel's rate");
             return Ok(());
         }
         let result = self.handle_channel_call(sender, call).await;
-        if let Err(close) = &result {
-            let refusal = close.to_refusal();
+        if let Err(error) = &result {
+            let refusal = error.answer().to_refusal();
             let why = match refusal.code() {
                 Some(code::UNKNOWN_EVENT | code::TOO_LARGE) => refusal.reason(),
                 // The reason may quote the data, which does not belong in the log.
@@ -380,11 +380,11 @@ impl BoundSession {
 
     /// Notifies the client that a push was refused or has failed. A client that waits for an answer gets it there
     /// instead.
-    pub(super) fn report_failure(&self, key: &PushKey, message: &Message, close: &Close) {
-        if close.failure.is_none() || !matches!(key, PushKey::Counted { .. }) {
+    pub(super) fn report_failure(&self, key: &PushKey, message: &Message, failed: &FailedCall) {
+        if !matches!(key, PushKey::Counted { .. }) {
             return;
         }
-        let (hub, refusal) = (self.session.hub(), close.to_refusal());
+        let (hub, refusal) = (self.session.hub(), failed.answer.to_refusal());
         hub.with(|core, now| send_push_failure(core, self.id(), (key, message), &refusal, now));
     }
 
@@ -395,7 +395,7 @@ impl BoundSession {
         subject: &RefusedClient,
         key: Option<&PushKey>,
         reason: String,
-    ) -> Option<Result<(), Close>> {
+    ) -> Option<Result<(), CallError>> {
         if key.is_some() {
             self.record_dropped_push(subject, &Denial::new(RefusalCause::Guard, reason.clone()));
         }

@@ -1,8 +1,4 @@
 //! Runs the pushes of a session, and runs a handler again that asks for it.
-//!
-//! An *envelope* wraps a client's push to a channel, or its request to subscribe and unsubscribe. A *held* push waits
-//! for another node. An *open* push is not handled yet. A `Close` with a `failure` fails one push. Any other ends the
-//! session.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -18,7 +14,7 @@ use crate::{
     hub::{Call, CurrentCall, PushScope},
     id::PushKey,
     message::Message,
-    proto::{Close, Core, HandlerRun, PushFacts, wire::channels::Envelope},
+    proto::{CallError, Core, HandlerRun, PushFacts, wire::channels::Envelope},
 };
 
 /// A push that this node has begun.
@@ -45,7 +41,7 @@ impl BoundSession {
     ///
     /// If the push has just begun to wait for another node, keeps the client's request for the guards that will check
     /// it.
-    pub(super) async fn push(&self) -> Result<(), Close> {
+    pub(super) async fn push(&self) -> Result<(), CallError> {
         let hub = self.session.hub();
         if self.has_handed_over_push.load(Ordering::Relaxed) {
             return Ok(());
@@ -64,7 +60,7 @@ impl BoundSession {
 
     /// Answers the client's next request about its channels, if there is one for this node. Such a request travels as a
     /// push, and so is run like one.
-    pub(super) async fn answer_request(&self) -> Result<(), Close> {
+    pub(super) async fn answer_request(&self) -> Result<(), CallError> {
         let begun = self.session.hub().with(|core, now| {
             let (key, message) = core.begin_request(self.id(), now)?;
             Some(StartedPush {
@@ -101,7 +97,7 @@ impl BoundSession {
     /// Runs the handler for a push that this node has begun, with retries, and then marks the push as handled. Ends the
     /// session if the handler closes it. If this node cannot finish the push, gives it up, so that the session's owner
     /// can begin it again.
-    async fn run(&self, push: &StartedPush) -> Result<(), Close> {
+    async fn run(&self, push: &StartedPush) -> Result<(), CallError> {
         let (id, hub, key) = (self.id(), self.session.hub(), &push.key);
         self.charge(push.message.len(), push.at);
         if key.answered().is_some() {
@@ -115,7 +111,9 @@ impl BoundSession {
         while let Some((result, pause)) = call().during(self.run_once(push, &mut retries)).await {
             let Some(pause) = pause else {
                 match &result {
-                    Err(close) if close.failure.is_none() => self.abort(close.clone(), Some(key)),
+                    Err(CallError::EndsSession { close, .. }) => {
+                        self.abort(close.clone(), Some(key))
+                    }
                     _ => hub.with(|core, now| core.finish_push(id, key, now)),
                 }
                 return result;
@@ -151,7 +149,7 @@ impl BoundSession {
         &self,
         push: &StartedPush,
         retries: &mut Retries,
-    ) -> Option<(Result<(), Close>, Option<Duration>)> {
+    ) -> Option<(Result<(), CallError>, Option<Duration>)> {
         let StartedPush { key, message, .. } = push;
         let result = if let Some((permission, pushed)) = self.cached_permission(push, retries) {
             permission.channel.handle_channel_call(self, Call::Message(pushed)).await
@@ -167,8 +165,8 @@ impl BoundSession {
         let pause = retries.pause_after(&result);
         if pause.is_none() {
             self.session.conclude(&result);
-            if let Err(close) = &result {
-                self.report_failure(key, message, close);
+            if let Err(CallError::Failed(failed)) = &result {
+                self.report_failure(key, message, failed);
             }
         }
         Some((result, pause))
@@ -200,10 +198,10 @@ impl BoundSession {
     /// Waits before a handler's next run. Returns false if the node shuts down first.
     pub(super) async fn try_wait_before_retry(
         &self,
-        result: &Result<(), Close>,
+        result: &Result<(), CallError>,
         pause: Duration,
     ) -> bool {
-        let cause = result.as_ref().err().and_then(|close| close.failure.as_deref());
+        let cause = result.as_ref().err().map(CallError::cause);
         debug!(cause, ?pause, "handler asks for another run");
         CurrentCall::with_run(HandlerRun::restart);
         let clients = &self.session.directory().clients;

@@ -13,7 +13,7 @@ use crate::{
         SocketCall, SocketQueue,
     },
     id::SessionId,
-    proto::Close,
+    proto::{CallError, Close},
 };
 
 /// A handler of bare WebSockets, bound to the socket whose events it receives.
@@ -72,7 +72,7 @@ impl Drop for BoundSocket {
 impl BoundHandler<SocketCall> for BoundSocket {
     /// Passes an event of a bare WebSocket to its handler. A message first waits for the node's capacity and the
     /// client's rate limits. Once the handler has accepted a new socket, starts forwarding broadcasts to it.
-    fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), Close>> {
+    fn call(&self, call: SocketCall) -> BoxFuture<'_, Result<(), CallError>> {
         Box::pin(async move {
             if call.is_message() {
                 self.directory.hub.load().wait_for_capacity().await;

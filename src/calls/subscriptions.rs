@@ -30,7 +30,7 @@ use crate::{
     message::Message,
     message::refusal::code,
     proto::{
-        AttachmentKey, Choice, Close, Core, Position, Recipients, SessionState,
+        AttachmentKey, CallError, Choice, Close, Core, Position, Recipients, SessionState,
         wire::channels::{
             ATTRIBUTE, OWN_USER, Outcome, PLAIN, PlannedPage, Request, USERS, WITH_PRESENCE, Wanted,
         },
@@ -59,7 +59,7 @@ impl BoundSession {
     ///
     /// A channel's refusal is put off while a push from before the request is unhandled, and its outcome is then
     /// undecided. If all outcomes are, the answer first waits briefly for that push.
-    pub(super) async fn change_channels(&self, request: Request) -> Result<(), Close> {
+    pub(super) async fn change_channels(&self, request: Request) -> Result<(), CallError> {
         let Request { unsubscribe, subscribe } = request;
         if unsubscribe.len().max(subscribe.len()) > SessionState::MAX_TOPICS {
             return Err(Refusal::new("a request may name at most 128 channels").into());
@@ -74,7 +74,7 @@ impl BoundSession {
             }
             Ok(())
         });
-        leave_result?;
+        leave_result.map_err(Close::from)?;
         let is_ready = self.try_wait_for_ready().await;
         let earlier_push = hub.read(|core| core.last_push_before(id, &question));
         let deciding =
@@ -89,8 +89,10 @@ impl BoundSession {
         }
         let has_pages = outcomes.iter().any(|outcome| outcome.page.is_some());
         let to = if has_pages { Recipients::only([id]) } else { Recipients::Everyone };
-        let (answer, cause) =
-            (Message::json(&outcomes)?, Cause::answer(id, question, Answer::Message));
+        let (answer, cause) = (
+            Message::json(&outcomes).map_err(Close::from)?,
+            Cause::answer(id, question, Answer::Message),
+        );
         let private = TopicName::private(id);
         // This fails if the session has ended, or if its next node handles the request.
         let _ = hub.with(|core, now| {

@@ -6,12 +6,12 @@ use crate::{
     api::handler::Retries,
     hub::{AnswerSlot, Call},
     message::Message,
-    proto::Close,
+    proto::CallError,
 };
 
 impl BoundSession {
     /// Handles a call that is not stored, from a client whose own path is the channel.
-    pub(super) async fn call_own_channel(&self, call: Call) -> Result<(), Close> {
+    pub(super) async fn call_own_channel(&self, call: Call) -> Result<(), CallError> {
         match call {
             Call::Message(message) => self.call_until_done(message, AnswerSlot::default()).await,
             Call::Asked(message, answer) => self.call_until_done(message, answer).await,
@@ -23,7 +23,7 @@ impl BoundSession {
 
     /// Runs the handler of the client's own channel for one call, and again after a pause while it asks for a retry.
     /// The handler's answer goes into `answer`.
-    async fn call_until_done(&self, message: Message, answer: AnswerSlot) -> Result<(), Close> {
+    async fn call_until_done(&self, message: Message, answer: AnswerSlot) -> Result<(), CallError> {
         let mut retries = Retries::default();
         loop {
             let call = Call::Asked(message.clone(), answer.clone());
@@ -46,7 +46,7 @@ impl BoundSession {
 
     /// Runs a Socket.IO event as a call, and acknowledges it with the answer or the refusal.
     #[cfg(feature = "socketio")]
-    async fn call_and_acknowledge(&self, event: crate::hub::Emitted) -> Result<(), Close> {
+    async fn call_and_acknowledge(&self, event: crate::hub::Emitted) -> Result<(), CallError> {
         use crate::hub::Payload;
         let answer = AnswerSlot::default();
         let result = match event.to_call() {
@@ -56,8 +56,10 @@ impl BoundSession {
         if let Some(acknowledge) = event.acknowledge {
             match &result {
                 Ok(()) => acknowledge(Payload::of_call_answer(&answer.get())),
-                Err(close) if close.failure.is_none() => {} // The session ends.
-                Err(close) => acknowledge(Payload::of_refusal(&close.to_refusal())),
+                Err(CallError::EndsSession { .. }) => {}
+                Err(CallError::Failed(failed)) => {
+                    acknowledge(Payload::of_refusal(&failed.answer.to_refusal()))
+                }
             }
         }
         result

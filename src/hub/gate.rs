@@ -24,7 +24,6 @@
 
 mod access;
 mod channels;
-mod codes;
 mod decision_cache;
 mod denial;
 mod dry_run;

@@ -30,7 +30,7 @@ use crate::{
     id::{SessionId, TopicName},
     message::Message,
     proto::{
-        Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord,
+        CallError, Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord,
         wire::channels::Envelope,
     },
 };
@@ -186,7 +186,7 @@ impl HandlerCall for Call {
 /// A panic of the handler ends that session or WebSocket, and nothing else.
 pub(crate) trait BoundHandler<C = Call>: Send + Sync {
     /// Calls the handler.
-    fn call(&self, call: C) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>>;
+    fn call(&self, call: C) -> Pin<Box<dyn Future<Output = Result<(), CallError>> + Send + '_>>;
 
     /// Ends the session or the WebSocket, because the handler returned an error or panicked.
     fn end(&self, close: Close);
@@ -205,12 +205,8 @@ pub(crate) trait BoundHandler<C = Call>: Send + Sync {
 /// A failure of a handler.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HandlerFault<'a> {
-    /// It returned this error, which ends the session or the WebSocket.
-    Error(&'a Close),
-    /// It could not handle one message, for this reason.
-    Message(&'a str),
-    /// It refused one message for this reason, which concerns only the client.
-    Refusal(&'a str),
+    /// It returned this error.
+    Error(&'a CallError),
     /// It panicked with this message.
     Panic(&'a str),
 }
@@ -239,7 +235,7 @@ struct Queue<C> {
 
 struct QueuedCall<C> {
     call: C,
-    answer: Option<oneshot::Sender<Result<(), Close>>>,
+    answer: Option<oneshot::Sender<Result<(), CallError>>>,
 }
 
 impl<C: HandlerCall> Mailbox<C> {
@@ -257,7 +253,7 @@ impl<C: HandlerCall> Mailbox<C> {
     pub(crate) fn post_and_listen(
         self: &Arc<Self>,
         call: C,
-    ) -> oneshot::Receiver<Result<(), Close>> {
+    ) -> oneshot::Receiver<Result<(), CallError>> {
         let (answer, answered) = oneshot::channel();
         self.enqueue(QueuedCall { call, answer: Some(answer) }, &Span::current());
         answered
@@ -295,8 +291,8 @@ impl<C: HandlerCall> Mailbox<C> {
         } else {
             self.enqueue(queued, &Span::current());
         }
-        let shutting_down = || Err(Close::new(CloseCode::GoingAway, "the node is shutting down"));
-        answered.await.unwrap_or_else(|_| shutting_down())
+        let shutting_down = |_| Close::new(CloseCode::GoingAway, "the node is shutting down");
+        Ok(answered.await.map_err(shutting_down)??)
     }
 
     /// Waits until there is room.
@@ -359,7 +355,7 @@ impl<C: HandlerCall> Mailbox<C> {
     async fn run_call(&self, QueuedCall { call, answer }: QueuedCall<C>) {
         let ended = self.queue.lock().ended.clone();
         let result = match ended {
-            Some(close) if !call.is_last() => Err(*close),
+            Some(close) if !call.is_last() => Err((*close).into()),
             _ => self.call_handler(call).await,
         };
         if let Some(answer) = answer {
@@ -369,36 +365,24 @@ impl<C: HandlerCall> Mailbox<C> {
 
     /// Calls the handler, logs an error or a panic, and returns the result.
     ///
-    /// An error with a `failure` refuses only this message. Any other error, or a panic, ends the session. The handler
-    /// then receives only the call that reports the end.
-    async fn call_handler(&self, call: C) -> Result<(), Close> {
+    /// A panic ends the session. After its end, the handler receives only the call that reports the end.
+    async fn call_handler(&self, call: C) -> Result<(), CallError> {
         let is_last = call.is_last();
         let result = AssertUnwindSafe(async { self.handler.call(call).await }).catch_unwind().await;
         // Handlers run under the application's own subscriber, which may panic.
-        if let Ok(Err(close)) = &result {
-            if let Some(failure) = &close.failure {
-                let fault = match close.code {
-                    CloseCode::Forbidden
-                    | CloseCode::Normal
-                    | CloseCode::Policy
-                    | CloseCode::TryAgainLater => HandlerFault::Refusal(failure),
-                    _ => HandlerFault::Message(failure),
-                };
-                quietly(|| self.handler.log(fault));
-                return Err(close.clone());
-            }
-            quietly(|| self.handler.log(HandlerFault::Error(close)));
+        if let Ok(Err(error)) = &result {
+            quietly(|| self.handler.log(HandlerFault::Error(error)));
         }
         let result = result.unwrap_or_else(|panic| {
             quietly(|| self.handler.log(HandlerFault::Panic(&message_of(&*panic))));
-            Err(Close::new(CloseCode::Internal, "the handler failed"))
+            Err(Close::new(CloseCode::Internal, "the handler failed").into())
         });
-        let session_over = || Close::new(CloseCode::Normal, "the session is over");
-        if let Some(close) = result.as_ref().err().cloned().or_else(|| is_last.then(session_over)) {
-            self.queue.lock().ended.get_or_insert_with(|| Box::new(close));
-        }
-        if let Err(close) = &result {
+        if let Err(CallError::EndsSession { close, .. }) = &result {
+            self.queue.lock().ended.get_or_insert_with(|| Box::new(close.clone()));
             self.handler.end(close.clone());
+        } else if is_last {
+            let close = Close::new(CloseCode::Normal, "the session is over");
+            self.queue.lock().ended.get_or_insert_with(|| Box::new(close));
         }
         result
     }
@@ -513,7 +497,10 @@ mod tests {
     }
 
     impl BoundHandler for Strict {
-        fn call(&self, call: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
+        fn call(
+            &self,
+            call: Call,
+        ) -> Pin<Box<dyn Future<Output = Result<(), CallError>> + Send + '_>> {
             Box::pin(async move {
                 let (name, is_message) = match call {
                     Call::Message(_) => ("message", true),
@@ -523,7 +510,7 @@ mod tests {
                 self.told.lock().push(name);
                 if is_message {
                     self.may_answer.notified().await;
-                    return Err(Close::new(CloseCode::Forbidden, "no"));
+                    return Err(Close::new(CloseCode::Forbidden, "no").into());
                 }
                 Ok(())
             })

@@ -12,7 +12,7 @@ use crate::{
     },
     hub::Incident,
     message::{JsonError, Message, Refusal, event::Event, refusal::code},
-    proto::{Close, CloseCode, wire::MAX_MESSAGE_BYTES},
+    proto::{CallError, Close, CloseCode, FailedCall, wire::MAX_MESSAGE_BYTES},
 };
 
 /// What sign-ins, guards, loads and handlers return. `?` takes any error: the log shows it, and the client does not see
@@ -156,20 +156,23 @@ impl HandlerError {
     pub(super) fn into_close(self) -> Close {
         match self.origin {
             ErrorOrigin::Json => {
-                Close::of_message(CloseCode::Internal, NOT_HANDLED, &self.to_string())
+                FailedCall::new(CloseCode::Internal, NOT_HANDLED, &self.to_string()).into()
             }
             ErrorOrigin::Principal | ErrorOrigin::Other => self.close,
         }
     }
 
     /// Returns the error of a call. If it fails only that call and has no code for its client yet, it gets one.
-    pub(super) fn into_failed_call(self) -> Close {
-        let close = self.into_close();
-        match close.code {
-            _ if close.failure.is_none() => close, // It ends the session.
-            CloseCode::Internal => close.or_code(code::INTERNAL),
-            CloseCode::TryAgainLater => close.or_code(code::UNAVAILABLE),
-            _ => close.or_code(code::REFUSED),
-        }
+    pub(super) fn into_call_error(self) -> CallError {
+        let failed = match self.into_close().into() {
+            CallError::Failed(failed) => failed,
+            end @ CallError::EndsSession { .. } => return end,
+        };
+        let code = match failed.answer.code {
+            CloseCode::Internal => code::INTERNAL,
+            CloseCode::TryAgainLater => code::UNAVAILABLE,
+            _ => code::REFUSED,
+        };
+        failed.or_code(code).into()
     }
 }

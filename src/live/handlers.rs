@@ -1,9 +1,6 @@
 //! [`Handlers`]: the route of one kind of channel. It finds the handler of each call, runs it, and delivers its answer.
 //!
 //! Whatever a handler does wrong fails only its call.
-//!
-//! The error of a call is a `Close`. Its `failure` is the text for the log, and is `None` if the error ends the
-//! session.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -38,7 +35,7 @@ use crate::{
     base::{WarningLimiter, clock, logging::warn, message_of},
     hub::{AnswerSlot, Call, CurrentCall, current_question, show},
     message::{Message, event::Named, refusal::code},
-    proto::{Close, CloseCode, ShownBy},
+    proto::{CallError, Close, CloseCode, FailureKind, ShownBy},
 };
 
 /// After how long a handler is reported, because it delays its client's later calls.
@@ -101,8 +98,8 @@ impl Handlers {
         session: &Session,
         message: Message,
         slot: Option<AnswerSlot>,
-    ) -> Result<(), Close> {
-        let (handler, data) = self.find(&message).map_err(HandlerError::into_failed_call)?;
+    ) -> Result<(), CallError> {
+        let (handler, data) = self.find(&message).map_err(HandlerError::into_call_error)?;
         CurrentCall::set_handler(&self.pattern, Some(handler.info.name));
         Run { pattern: &self.pattern, handler, session, data, slot }.run_and_count().await
     }
@@ -131,7 +128,7 @@ impl Run<'_> {
     ///
     /// Warns if the handler takes `SLOW_AFTER` or longer, and cancels it at `TIME_LIMIT`. A cancellation or a panic
     /// fails the call.
-    async fn run_and_count(&self) -> Result<(), Close> {
+    async fn run_and_count(&self) -> Result<(), CallError> {
         let NamedHandler { info, counts, .. } = self.handler;
         let began = clock::now();
         let span = || info_span!("call", channel = self.pattern, event = info.name);
@@ -160,7 +157,7 @@ impl Run<'_> {
             counts.ok.fetch_add(1, Relaxed);
             return Ok(());
         };
-        Err(self.record_error(error.into_failed_call()))
+        Err(self.record_error(error.into_call_error()))
     }
 
     /// Checks the caller's right to write, runs the handler, publishes its change, and delivers its answer.
@@ -186,18 +183,21 @@ impl Run<'_> {
     }
 
     /// Counts an error, and adds the event's name to its cause, which the session logs.
-    fn record_error(&self, mut close: Close) -> Close {
+    fn record_error(&self, mut error: CallError) -> CallError {
         let NamedHandler { info, counts, .. } = self.handler;
-        let count =
-            if close.code == CloseCode::Internal { &counts.failed } else { &counts.refused };
+        let count = if error.answer().code == CloseCode::Internal {
+            &counts.failed
+        } else {
+            &counts.refused
+        };
         count.fetch_add(1, Relaxed);
-        if let Some(cause) = &mut close.failure {
-            if close.is_retry {
-                self.warn_of_delay(&format!("it asks for another run: {cause}"));
+        if let CallError::Failed(failed) = &mut error {
+            if failed.kind == FailureKind::Retry {
+                self.warn_of_delay(&format!("it asks for another run: {}", failed.cause));
             }
-            *cause = format!("call {:?}: {cause}", info.name).into();
+            failed.cause = format!("call {:?}: {}", info.name, failed.cause).into();
         }
-        close
+        error
     }
 
     /// Logs a throttled warning that this handler delays its client's later calls.
@@ -249,14 +249,20 @@ impl AnyHandler for Handlers {
 
     /// Passes a client's message to the handler that it names. Joins a new session to its channel, and removes the
     /// presence attributes of a client that unsubscribes. Ignores all other calls.
-    fn call<'a>(&'a self, session: &'a Session, call: Call) -> BoxFuture<'a, Result<(), Close>> {
+    fn call<'a>(
+        &'a self,
+        session: &'a Session,
+        call: Call,
+    ) -> BoxFuture<'a, Result<(), CallError>> {
         match call {
             Call::Message(message) => {
                 let answer_slot = None;
                 Box::pin(self.handle(session, message, answer_slot))
             }
             Call::Asked(message, slot) => Box::pin(self.handle(session, message, Some(slot))),
-            Call::Ready => Box::pin(async { Ok(session.join(session.path()).await?) }),
+            Call::Ready => {
+                Box::pin(async { Ok(session.join(session.path()).await.map_err(Close::from)?) })
+            }
             Call::Unsubscribed(_) => Box::pin(async {
                 remove_presence_attributes(session);
                 Ok(())

@@ -3,6 +3,7 @@
 pub(super) mod attributes;
 pub(super) mod audience;
 pub(super) mod choice;
+pub(super) mod close;
 pub(super) mod connection_claim;
 pub(super) mod dismissal;
 #[cfg(feature = "socketio")]

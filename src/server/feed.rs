@@ -413,7 +413,11 @@ pub(super) mod tests {
     struct Nobody;
 
     impl BoundHandler for Nobody {
-        fn call(&self, _: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
+        fn call(
+            &self,
+            _: Call,
+        ) -> Pin<Box<dyn Future<Output = Result<(), crate::proto::CallError>> + Send + '_>>
+        {
             Box::pin(async { Ok(()) })
         }
 

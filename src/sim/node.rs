@@ -30,7 +30,7 @@ use crate::{
     calls::Routes,
     hub::{Call, Denial, Gate, Hub, Requester, UserKeys},
     id::{NodeId, TopicName},
-    proto::{Announcement, Close, CoreLimits, Member, Roster},
+    proto::{Announcement, CallError, CoreLimits, Member, Roster},
     server::{self, ConnectPolicy, Responder, Server, service::NodeService},
 };
 #[cfg(feature = "socketio")]
@@ -385,7 +385,7 @@ impl AnyHandler for CrashingHandler {
         &'a self,
         session: &'a Session,
         call: Call,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>> {
+    ) -> Pin<Box<dyn Future<Output = Result<(), CallError>> + Send + 'a>> {
         Box::pin(self.until_crash(self.handler.call(session, call)))
     }
 }

@@ -30,7 +30,7 @@ use crate::{
     },
     id::{Principal, TopicName},
     message::{JsonError, Message},
-    proto::{Attributes, Close, CloseCode, CloseReason, Detachment},
+    proto::{Attributes, CallError, Close, CloseCode, CloseReason, Detachment},
     server::socketio::Started,
 };
 
@@ -164,20 +164,21 @@ impl Namespace {
     }
 
     /// Calls the application's function for an event, and logs a refusal.
-    async fn handle(&self, socket: Socket, event: Emitted) -> Result<(), Close> {
+    async fn handle(&self, socket: Socket, event: Emitted) -> Result<(), CallError> {
         let (name, handle) =
             match (self.event_handlers.get_key_value(&event.name), &self.fallback_handler) {
                 (Some((name, handle)), _) => (name.as_str(), handle),
                 (None, Some(any)) => ("any other", any),
                 (None, None) => return Ok(()),
             };
-        let handled = handle((socket, Event::new(event))).await.map_err(Close::from);
+        let handled = handle((socket, Event::new(event))).await.map_err(CallError::from);
         // Clients of other transports receive such a refusal, so it is not logged elsewhere. Socket.IO has no packet
         // for it.
-        if let Err(Close { code: CloseCode::Policy, failure: Some(cause), .. }) = &handled
+        if let Err(CallError::Failed(failed)) = &handled
+            && failed.answer.code == CloseCode::Policy
             && let Some(events) = self.refusal_warnings.count(clock::now())
         {
-            warn!(event = name, %cause, events, "a Socket.IO event was refused, and is not acknowledged");
+            warn!(event = name, cause = %failed.cause, events, "a Socket.IO event was refused, and is not acknowledged");
         }
         handled
     }
@@ -252,11 +253,11 @@ impl AnyHandler for Namespace {
         &'a self,
         session: &'a Session,
         call: Call,
-    ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + 'a>> {
+    ) -> Pin<Box<dyn Future<Output = Result<(), CallError>> + Send + 'a>> {
         let socket = Socket::new(session.clone(), Arc::clone(&self.started));
         Box::pin(async move {
             match call {
-                Call::Ready => session.join(session.path().as_str()).await?,
+                Call::Ready => session.join(session.path().as_str()).await.map_err(Close::from)?,
                 Call::Connected { auth, recovered } => {
                     if let Some(greet) = &self.on_connect {
                         greet((socket, Connected { auth, recovered })).await?;

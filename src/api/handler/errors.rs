@@ -1,7 +1,4 @@
 //! The errors that a handler may return, and what each means for its client.
-//!
-//! Each becomes a `Close`. One from `Close::of_message` fails only that message, and the session goes on. Its arguments
-//! are the code, the reason that the client sees, and the *cause*, which is the text for the log.
 
 use std::{error::Error as StdError, fmt};
 
@@ -17,34 +14,26 @@ use crate::{
     hub::{InvalidPattern, Refusal},
     id::{InvalidPrincipal, InvalidPushKey, InvalidTopicName},
     message::{AnswerError, JsonError},
-    proto::{Close, CloseCode, InvalidToken},
+    proto::{CallError, Close, CloseCode, FailedCall, FailureKind, InvalidToken},
 };
 
-impl Close {
-    const NO_TOPICS: &str = "the limit of topics is reached; try again later";
-
-    fn of_topic_limit() -> Self {
-        Self::of_message(CloseCode::TryAgainLater, Self::NO_TOPICS, Self::NO_TOPICS)
-    }
-
-    /// Returns whether a handler has failed because all topics of the node are in use.
-    pub(crate) fn is_topic_limit(&self) -> bool {
-        self.failure.as_deref() == Some(Self::NO_TOPICS)
-    }
+fn topic_limit() -> FailedCall {
+    let reason = "the limit of topics is reached; try again later";
+    FailedCall::new(CloseCode::TryAgainLater, reason, reason).with_kind(FailureKind::TopicLimit)
 }
 
 impl From<AttributeError> for Close {
     fn from(err: AttributeError) -> Self {
-        Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
+        FailedCall::new(CloseCode::Policy, err.to_string(), &err.to_string()).into()
     }
 }
 
 impl From<JoinError> for Close {
     fn from(err: JoinError) -> Self {
         if err == JoinError::NoRoom {
-            return Self::of_topic_limit();
+            return topic_limit().into();
         }
-        Self::of_message(CloseCode::Policy, err.to_string(), &err.to_string())
+        FailedCall::new(CloseCode::Policy, err.to_string(), &err.to_string()).into()
     }
 }
 
@@ -54,9 +43,11 @@ impl From<JsonError> for Close {
     fn from(err: JsonError) -> Self {
         let cause = err.to_string();
         match err {
-            JsonError::Read { .. } => Self::of_message(CloseCode::Policy, cause.clone(), &cause),
+            JsonError::Read { .. } => {
+                FailedCall::new(CloseCode::Policy, cause.clone(), &cause).into()
+            }
             // The client must not learn what the application wanted to send.
-            _ => Self::of_message(CloseCode::Internal, NOT_HANDLED, &cause),
+            _ => FailedCall::new(CloseCode::Internal, NOT_HANDLED, &cause).into(),
         }
     }
 }
@@ -69,16 +60,16 @@ impl From<PublishError> for Close {
         let code = match err {
             PublishError::TooLarge { .. } => CloseCode::TooLarge,
             PublishError::Json(invalid) => return invalid.into(),
-            PublishError::TooManyTopics => return Self::of_topic_limit(),
+            PublishError::TooManyTopics => return topic_limit().into(),
             // The client should continue on another node.
             PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
             // The client must not learn the names of the application's filters.
             PublishError::Filtered { reason, .. } => {
-                return Self::of_message(CloseCode::Policy, reason, &cause);
+                return FailedCall::new(CloseCode::Policy, reason, &cause).into();
             }
             _ => CloseCode::Policy,
         };
-        Self::of_message(code, cause.clone(), &cause)
+        FailedCall::new(code, cause.clone(), &cause).into()
     }
 }
 
@@ -109,13 +100,19 @@ pub(crate) enum ErrorOrigin {
 impl fmt::Display for HandlerError {
     /// Writes the cause, which is for the log.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.close.failure.as_deref().unwrap_or(&self.close.reason))
+        f.write_str(CallError::from(self.close.clone()).cause())
     }
 }
 
 impl From<HandlerError> for Close {
     fn from(error: HandlerError) -> Self {
         error.close
+    }
+}
+
+impl From<HandlerError> for CallError {
+    fn from(error: HandlerError) -> Self {
+        error.close.into()
     }
 }
 
@@ -141,7 +138,7 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for HandlerError {
         if let Some(invalid) = error.downcast_ref::<JsonError>() {
             return Self { close: invalid.clone().into(), origin: ErrorOrigin::Json };
         }
-        let close = Close::of_message(CloseCode::Internal, NOT_HANDLED, &with_causes(&*error));
+        let close = FailedCall::new(CloseCode::Internal, NOT_HANDLED, &with_causes(&*error)).into();
         let origin = if error.is::<InvalidPrincipal>() {
             ErrorOrigin::Principal
         } else {

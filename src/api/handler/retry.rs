@@ -6,7 +6,7 @@ use super::errors::{HandlerError, NOT_HANDLED};
 use crate::base::with_causes;
 use crate::{
     message::refusal::code::UNAVAILABLE,
-    proto::{Backoff, Close, CloseCode},
+    proto::{Backoff, CallError, Close, CloseCode, FailedCall, FailureKind},
 };
 
 /// The pauses between the runs of a handler.
@@ -52,7 +52,9 @@ impl Retry {
 
 impl From<Retry> for Close {
     fn from(retry: Retry) -> Self {
-        Self { is_retry: true, ..Self::of_message(CloseCode::Internal, NOT_HANDLED, &retry.0) }
+        FailedCall::new(CloseCode::Internal, NOT_HANDLED, &retry.0)
+            .with_kind(FailureKind::Retry)
+            .into()
     }
 }
 
@@ -76,11 +78,14 @@ impl Retries {
     ///
     /// A handler is retried if it asks for that, at most `MAX_RETRIES` times (`self.0` is the count so far). Once
     /// retries have begun, a refusal with the code `UNAVAILABLE` is retried too.
-    pub(crate) fn pause_after(&mut self, result: &Result<(), Close>) -> Option<Duration> {
-        let close = result.as_ref().err()?;
+    pub(crate) fn pause_after(&mut self, result: &Result<(), CallError>) -> Option<Duration> {
+        let error = result.as_ref().err()?;
         // A channel's guard often needs the same database as the handler that waits for it.
-        let is_unavailable = || close.coded().is_some_and(|why| why.code() == Some(UNAVAILABLE));
-        if self.0 == MAX_RETRIES || !(close.is_retry || self.has_begun() && is_unavailable()) {
+        let is_unavailable =
+            || error.answer().coded().is_some_and(|why| why.code() == Some(UNAVAILABLE));
+        if self.0 == MAX_RETRIES
+            || !(error.kind() == FailureKind::Retry || self.has_begun() && is_unavailable())
+        {
             return None;
         }
         self.0 += 1;
@@ -97,8 +102,9 @@ mod tests {
     fn only_a_retry_gets_further_runs_and_only_six() {
         let mut retries = Retries::default();
         assert_eq!(retries.pause_after(&Err(Refusal::temporary("busy").into())), None);
-        let pauses =
-            std::iter::from_fn(|| retries.pause_after(&Err(Retry::because("away").into())));
+        let pauses = std::iter::from_fn(|| {
+            retries.pause_after(&Err(Close::from(Retry::because("away")).into()))
+        });
         let pauses: Vec<_> = pauses.map(|pause| pause.as_millis()).collect();
         assert_eq!(pauses, [250, 500, 1_000, 2_000, 4_000, 8_000]);
     }

@@ -11,7 +11,7 @@ use http::{Response, StatusCode};
 use crate::{
     id::TopicName,
     message::{Refusal, refusal::code},
-    proto::{Close, CloseCode},
+    proto::{CallError, Close, CloseCode, FailedCall, FailureKind},
 };
 
 /// How long a client should wait after a temporary refusal, unless a rate limit says how long.
@@ -25,6 +25,8 @@ pub(crate) struct Denial(Box<Details>);
 struct Details {
     cause: Cause,
     close: Close,
+    /// What becomes of a call that this denies.
+    failure_kind: FailureKind,
     /// When another try may help. `None` if the refusal is final.
     retry_after: Option<Duration>,
     /// The application's error. It is logged, and never sent to the client.
@@ -83,7 +85,8 @@ impl Denial {
             matches!(close.code, GoingAway | Internal | SlowConsumer | TryAgainLater);
         Self(Box::new(Details {
             cause,
-            close: Close { refusal: close.refusal, ..Close::new(close.code, close.reason) },
+            close: CallError::from(close).answer().clone(),
+            failure_kind: FailureKind::Final,
             retry_after: is_temporary.then_some(RETRY_AFTER),
             fault: None,
             response: None,
@@ -101,9 +104,9 @@ impl Denial {
                 close.to_refusal().into()
             }
             _ => {
-                let fault = close.failure.as_deref().unwrap_or(&close.reason).to_owned();
-                let mut denial = Self::failed(fault);
-                denial.0.close.is_retry = close.is_retry;
+                let error = CallError::from(close);
+                let mut denial = Self::failed(error.cause().to_owned());
+                denial.0.failure_kind = error.kind();
                 denial
             }
         }
@@ -117,7 +120,7 @@ impl Denial {
         } else {
             Self::new(cause, reason)
         };
-        denial.0.close.refusal = Some(Arc::new(refusal));
+        denial.0.close = denial.0.close.with_details_of(refusal);
         denial
     }
 
@@ -230,8 +233,8 @@ impl Denial {
     }
 
     /// Returns the error of a call that this denies. If the guard has returned `Retry`, the call runs again.
-    pub(crate) fn to_failed_call(&self) -> Close {
-        Close { is_retry: self.0.close.is_retry, ..self.to_refusal().into() }
+    pub(crate) fn to_failed_call(&self) -> FailedCall {
+        FailedCall::from(self.to_refusal()).with_kind(self.0.failure_kind)
     }
 
     /// Returns whether a guard has failed, or has refused for now.

@@ -93,7 +93,7 @@ impl<C: HandlerCall> GatedMailbox<C> {
     pub(crate) fn post_and_listen(
         &self,
         call: C,
-    ) -> Option<tokio::sync::oneshot::Receiver<Result<(), Close>>> {
+    ) -> Option<tokio::sync::oneshot::Receiver<Result<(), crate::proto::CallError>>> {
         self.check(&call).ok()?;
         Some(self.mailbox.post_and_listen(call))
     }

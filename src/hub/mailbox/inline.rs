@@ -104,7 +104,11 @@ mod tests {
     }
 
     impl BoundHandler for Recorder {
-        fn call(&self, call: Call) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
+        fn call(
+            &self,
+            call: Call,
+        ) -> Pin<Box<dyn Future<Output = Result<(), crate::proto::CallError>> + Send + '_>>
+        {
             Box::pin(async move {
                 let Call::Message(message) = call else { return Ok(()) };
                 let text = message.as_text().unwrap();

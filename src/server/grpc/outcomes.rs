@@ -21,7 +21,7 @@ use crate::{
     hub::{AccessPermit, Call, Hub},
     id::{PushKey, SessionId},
     message::Message,
-    proto::{Batch, Close, CloseReason, Core, Entry, Post, Posted, Push, PushOutcome},
+    proto::{Batch, CallError, CloseReason, Core, Entry, Post, Posted, Push, PushOutcome},
     server::{
         Feed,
         keyed::{self, AwaitedPushes, Rerun},
@@ -66,7 +66,7 @@ pub(super) struct Outcomes {
     known: Vec<(PushKey, PushOutcome)>,
     timer: Option<ResettableTimer>,
     /// The handler's results for messages without a key, in their order. The mailbox limits their number.
-    unkeyed_results: VecDeque<oneshot::Receiver<Result<(), Close>>>,
+    unkeyed_results: VecDeque<oneshot::Receiver<Result<(), CallError>>>,
 }
 
 impl Outcomes {
@@ -147,10 +147,8 @@ impl Outcomes {
         {
             self.unkeyed_results.pop_front();
             // Any other error ends the session, and the client receives that close.
-            if let Ok(Err(close)) = result
-                && close.failure.is_some()
-            {
-                let status = dispatcher::status_of(&close);
+            if let Ok(Err(CallError::Failed(failed))) = result {
+                let status = dispatcher::status_of(&failed.answer);
                 return Poll::Ready(AtmosphereMessage::error(topic, &status).of(session));
             }
         }

@@ -251,7 +251,8 @@ mod tests {
         fn call(
             &self,
             call: SocketCall,
-        ) -> Pin<Box<dyn Future<Output = Result<(), Close>> + Send + '_>> {
+        ) -> Pin<Box<dyn Future<Output = Result<(), crate::proto::CallError>> + Send + '_>>
+        {
             Box::pin(async move {
                 tokio::time::sleep(self.takes).await;
                 self.told.lock().push(format!("{call:?}"));
