@@ -16,6 +16,7 @@ mod attachment_steps;
 #[cfg(feature = "control")]
 mod awaited;
 mod catching_up;
+mod channel_kind;
 mod channel_news;
 mod cluster_view;
 mod conditions;
@@ -120,6 +121,7 @@ pub use self::{
 pub use crate::proto::{InvalidPattern, wire::rows::Rows};
 pub(crate) use crate::{message::Refusal, proto::Pattern};
 pub(crate) use attachment_steps::WantedMark;
+pub(crate) use channel_kind::{ChannelKind, ChannelKinds};
 pub(crate) use channel_news::{send_outcome, send_push_failure};
 pub(crate) use cork::PushCork;
 pub(crate) use counters::CountedSocket;
@@ -128,7 +130,7 @@ pub(crate) use event::{Acknowledge, DecodedEvent, Emitted, EventForm, Payload, R
 #[cfg(feature = "socketio")]
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
-pub(crate) use gate::{ChannelGuard, ShowError, show};
+pub(crate) use gate::{ChannelGuard, ShowError, Template, show};
 pub(crate) use lending::LastLoan;
 pub(crate) use presence::{LISTED, OnlineFeed, Presence, PresenceFeed, PresenceSharing};
 pub use presence::{OnlineChange, PresenceChange};

@@ -65,7 +65,7 @@ impl ClusterLookup {
 
     /// Returns what the clients of a topic see of each other, if its route shares presence.
     pub(crate) fn presence_sharing(&self, topic: &TopicName) -> Option<&Arc<PresenceSharing>> {
-        self.table.sessions_at(topic)?.presence_sharing.get()
+        self.table.sessions_at(topic)?.presence_sharing()
     }
 
     /// Returns whether this node drains or shuts down.

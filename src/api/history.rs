@@ -120,6 +120,22 @@ impl Retention {
         Ok(())
     }
 
+    /// Adds what a kind of channel keeps. The error says what is invalid.
+    #[cfg(feature = "live")]
+    pub(crate) fn add_channel(&mut self, kind: &crate::hub::ChannelKind) -> Result<(), String> {
+        if let Some(history) = kind.history {
+            let added = self.prefer_history(&kind.pattern, history);
+            added.map_err(|why| format!("its history is invalid: {why}"))?;
+        }
+        if kind.has_last_value {
+            self.add_last_value(&kind.pattern)?;
+        }
+        if kind.load.is_some() {
+            self.add_state(&kind.pattern);
+        }
+        Ok(())
+    }
+
     /// Does the same as [`add_history`](Self::add_history), and lets this history win over the others.
     #[cfg(feature = "live")]
     pub(crate) fn prefer_history(&mut self, pattern: &str, history: History) -> Result<(), String> {

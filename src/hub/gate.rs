@@ -51,17 +51,15 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Response, request::Parts};
 
+#[cfg(feature = "live")]
+pub(crate) use self::presence_attributes::{ShowError, show};
+pub(super) use self::removals::Removals;
 pub use self::{
     access::Access,
     rates::{Rate, Rates},
 };
-#[cfg(feature = "live")]
 pub(crate) use self::{
-    channels::ChannelGuard,
-    presence_attributes::{ShowError, show},
-};
-pub(crate) use self::{
-    channels::{Allowed, ChannelGuards},
+    channels::{Allowed, ChannelGuard, ChannelGuards},
     decision_cache::REUSED_FOR,
     denial::{Cause, Denial},
     dry_run::DryRun,
@@ -71,6 +69,7 @@ pub(crate) use self::{
     rates::{BucketOwner, counting_topics, note_opened_topics},
     refusals::{Refusals, RefusedClient},
     requester::Requester,
+    template::Template,
     user_keys::UserKeys,
 };
 use self::{
@@ -78,8 +77,7 @@ use self::{
     permit::WriteAccess,
     rates::RateLimiter,
 };
-pub(super) use self::{removals::Removals, template::Template};
-use super::{EXPIRED, Hub, Refusal, shared_state::SharedStateLoader};
+use super::{ChannelKinds, EXPIRED, Hub, Refusal, shared_state::SharedStateLoader};
 use crate::{
     base::{clock, message_of},
     id::{Principal, SessionId, TopicName, path},
@@ -107,7 +105,8 @@ pub(crate) struct Gate {
     /// True if `authenticate` is the sign-in of an `App`, whose answer holds for all topics of a request.
     pub(crate) authenticates_once: bool,
     guards: Vec<(Template, Guard)>,
-    pub(crate) channels: ChannelGuards,
+    pub(crate) channels: ChannelKinds,
+    pub(crate) channel_guards: ChannelGuards,
     pub(crate) limiter: RateLimiter,
     pub(crate) states: SharedStateLoader,
     page_memory: PageMemory,
@@ -204,6 +203,14 @@ impl Gate {
         let guard: Guard = Box::new(move |access| Box::pin(guard(access)));
         self.guards.push((Template::parse(pattern)?, guard));
         Ok(())
+    }
+
+    /// Sets the channels of the mounted applications.
+    #[cfg(feature = "live")]
+    pub(crate) fn set_channels(&mut self, channels: ChannelKinds) {
+        self.limiter.channels = channels.clone();
+        self.states.channels = channels.clone();
+        self.channels = channels;
     }
 
     /// Sets the rate limits for the paths of a pattern.
@@ -429,7 +436,10 @@ impl Gate {
     }
 
     fn templates(&self) -> impl Iterator<Item = &Template> {
-        self.guards.iter().map(|(template, _)| template).chain(self.channels.templates())
+        self.guards
+            .iter()
+            .map(|(template, _)| template)
+            .chain(self.channels.iter().map(|kind| &kind.template))
     }
 
     /// Asks all guards, records their answers in `permit`, and returns the first refusal. `has_guard` is true if the
@@ -479,7 +489,8 @@ impl Gate {
         if intent != Intent::Write && !intent.has_session() {
             self.limiter.check_request(hub, permit, intent)?;
         }
-        permit.allowed = self.channels.ask(hub, &permit.requester, &topic).await?.map(Arc::new);
+        permit.allowed =
+            self.channel_guards.ask(hub, &permit.requester, &topic).await?.map(Arc::new);
         if matches!(intent, Intent::Post | Intent::Further { .. } | Intent::Subscribe)
             && permit.route.as_ref().is_some_and(|route| !self.has_guard_for_route(route))
         {

@@ -27,7 +27,9 @@ use tokio::{
 };
 use tracing::Span;
 
-use super::{Access, Allowed, Denial, Hub, Incident, RefusalCause, Requester, gate::Template};
+use super::{
+    Access, Allowed, ChannelKinds, Denial, Hub, Incident, RefusalCause, Requester, gate::Template,
+};
 use crate::{
     base::{OnDrop, clock, message_of},
     id::TopicName,
@@ -59,6 +61,7 @@ const NO_STATE: &str =
 
 /// The application's functions for states, and the loads that are under way.
 pub(crate) struct SharedStateLoader {
+    pub(super) channels: ChannelKinds,
     loaders: Vec<(Template, Loader)>,
     versions: Vec<(Template, Loader, Duration)>,
     waiting_by_topic: Mutex<HashMap<TopicName, Arc<WaitingClients>>>,
@@ -122,6 +125,7 @@ impl Default for SharedStateLoader {
     /// Creates a loader without functions. Periodic version checks may use only half of the permits for loads.
     fn default() -> Self {
         Self {
+            channels: ChannelKinds::default(),
             loaders: Vec::new(),
             versions: Vec::new(),
             waiting_by_topic: Mutex::default(),
@@ -147,28 +151,8 @@ impl SharedStateLoader {
         every: Duration,
         load: Loader,
     ) -> Result<(), String> {
-        if !(LOAD_SPACING..=Duration::from_hours(24)).contains(&every) {
-            return Err("the interval must be between 200 ms and 1 day".to_owned());
-        }
+        check_interval(every)?;
         self.versions.push((Template::parse(pattern)?, load, every));
-        Ok(())
-    }
-
-    /// Adds the load function of a pattern, and optionally its version function with the interval of its checks. Moves
-    /// each to the front of its list, because the first match wins. The error says what is invalid.
-    #[cfg(feature = "live")]
-    pub(crate) fn prefer(
-        &mut self,
-        pattern: &str,
-        load: Loader,
-        version: Option<(Duration, Loader)>,
-    ) -> Result<(), String> {
-        self.add(pattern, load)?;
-        self.loaders.rotate_right(1);
-        if let Some((every, version)) = version {
-            self.add_version(pattern, every, version)?;
-            self.versions.rotate_right(1);
-        }
         Ok(())
     }
 
@@ -187,9 +171,29 @@ impl SharedStateLoader {
 
     /// Returns how often the version of a topic is checked, if it has a state.
     pub(crate) fn interval(&self, topic: &TopicName) -> Option<Duration> {
-        self.loaders.iter().find(|(pattern, _)| pattern.matches(topic))?;
-        let own = self.versions.iter().find(|(pattern, ..)| pattern.matches(topic));
-        Some(own.map_or(CHECK_EVERY, |(.., every)| *every))
+        self.state_loader(topic)?;
+        Some(self.version_loader(topic).map_or(CHECK_EVERY, |(.., every)| every))
+    }
+
+    fn state_loader(&self, topic: &TopicName) -> Option<(&Template, &Loader)> {
+        if let Some(kind) = self.channels.of(topic)
+            && let Some(load) = &kind.load
+        {
+            return Some((&kind.template, load));
+        }
+        let (pattern, load) = self.loaders.iter().find(|(pattern, _)| pattern.matches(topic))?;
+        Some((pattern, load))
+    }
+
+    fn version_loader(&self, topic: &TopicName) -> Option<(&Template, &Loader, Duration)> {
+        if let Some(kind) = self.channels.of(topic)
+            && let Some((every, load)) = &kind.version
+        {
+            return Some((&kind.template, load, *every));
+        }
+        let (pattern, load, every) =
+            self.versions.iter().find(|(pattern, ..)| pattern.matches(topic))?;
+        Some((pattern, load, *every))
     }
 
     /// Waits for a permit of `quota`, and then for one of the node.
@@ -201,6 +205,14 @@ impl SharedStateLoader {
         };
         [acquire(quota).await, acquire(&self.permits).await]
     }
+}
+
+/// Checks the interval at which a version is loaded. The error says which values are valid.
+pub(crate) fn check_interval(every: Duration) -> Result<(), String> {
+    if !(LOAD_SPACING..=Duration::from_hours(24)).contains(&every) {
+        return Err("the interval must be between 200 ms and 1 day".to_owned());
+    }
+    Ok(())
 }
 
 /// The loads of a topic's state in the name of one client, whom the gate has admitted.
@@ -374,15 +386,12 @@ impl ClientLoader<'_> {
     ) -> Result<Loaded, Denial> {
         let Self { hub, requester, topic, allowed } = *self;
         let states = &hub.gate().states;
-        let version_loaders = states
-            .versions
-            .iter()
-            .filter(|_| !needs_data)
-            .map(|(pattern, load, _)| (pattern, load));
-        let data_loaders = states.loaders.iter().map(|(pattern, load)| (pattern, load));
-        let found = version_loaders
-            .chain(data_loaders)
-            .find_map(|(pattern, load)| Some((pattern.params(topic)?, Arc::clone(load))));
+        let found = match states.version_loader(topic) {
+            Some((pattern, load, _)) if !needs_data => Some((pattern, load)),
+            _ => states.state_loader(topic),
+        };
+        let found =
+            found.and_then(|(pattern, load)| Some((pattern.params(topic)?, Arc::clone(load))));
         let (params, load) = found.ok_or_else(|| Denial::new(RefusalCause::Guard, NO_STATE))?;
         let is_write = false;
         let access = Access::new(requester.clone(), topic.clone(), params, is_write);

@@ -22,7 +22,10 @@ use crate::{
         session::Session,
         state::{state_loader, version_loader},
     },
-    hub::{Access, Allowed, ChannelGuard, Gate, LISTED},
+    hub::{
+        Access, Allowed, ChannelGuard, ChannelKind, ChannelKinds, Gate, LISTED, PresenceSharing,
+        Template, shared_state::check_interval,
+    },
     id::TopicName,
     message::{
         Message, Refusal,
@@ -111,13 +114,15 @@ impl MountedApps {
     /// The first mistake in them.
     pub(crate) fn install(&self, mut target: Target<'_>) -> Result<(), InvalidRoute> {
         let invalid = |template: &str, why| InvalidRoute { template: template.to_owned(), why };
+        let mut kinds = Vec::new();
         for (index, channel) in self.channels.iter().enumerate() {
             let others = self.channels[..index].iter().map(|other| other.pattern.as_str());
             channel
                 .check(others.chain([self.path()]))
                 .map_err(|why| invalid(&channel.pattern, why))?;
-            channel.install(&mut target).map_err(|why| invalid(&channel.pattern, why))?;
+            kinds.push(channel.install(&mut target).map_err(|why| invalid(&channel.pattern, why))?);
         }
+        target.gate.set_channels(ChannelKinds::new(kinds));
         self.install_entry(&mut target).map_err(|why| invalid(self.path(), why))
     }
 
@@ -167,7 +172,7 @@ impl MountedApps {
                 .share_presence(&path, Vec::new(), LISTED)
                 .map_err(|invalid| invalid.why)?;
             let has_presence = true;
-            target.gate.channels.online = Some((path, gate_guard(guard, has_presence)));
+            target.gate.channel_guards.online = Some((path, gate_guard(guard, has_presence)));
         }
         if let Some(&inbox) = self.inbox.value() {
             let added = target.retention.prefer_history(&format!("{USERS}*"), inbox);
@@ -220,6 +225,12 @@ impl BoundChannel {
         if self.settings.presence.is_some_and(|listed| listed > MAX_LISTED) {
             return Err(format!("`Channel::presence_limit` is {MAX_LISTED} at most"));
         }
+        if let Some(rates) = self.settings.rates {
+            rates.check()?;
+        }
+        if let Some((every, _)) = self.version {
+            check_interval(every)?;
+        }
         let is_valid_size = |bytes| (1..=MAX_MESSAGE_BYTES).contains(&bytes);
         if !self.settings.max_message_bytes.is_none_or(is_valid_size) {
             return Err(format!(
@@ -229,35 +240,27 @@ impl BoundChannel {
         Ok(())
     }
 
-    /// Adds this channel's guard, route, presence, history, rates and loads to a node.
-    fn install(&self, target: &mut Target<'_>) -> Result<(), String> {
-        let Self { pattern, settings, .. } = self;
-        target.gate.channels.add(pattern, gate_guard(&self.guard, settings.presence.is_some()))?;
-        let route = Route::sessions(pattern, (target.wrap)(Arc::new(Handlers::new(self))));
+    /// Makes this channel's record, and adds its route to a node.
+    fn install(&self, target: &mut Target<'_>) -> Result<Arc<ChannelKind>, String> {
+        let Self { pattern, settings, guard, load, version, .. } = self;
+        let sharing = |listed| Arc::new(PresenceSharing { attributes: Vec::new(), listed });
+        let kind = Arc::new(ChannelKind {
+            pattern: pattern.clone(),
+            template: Template::parse(pattern)?,
+            guard: gate_guard(guard, settings.presence.is_some()),
+            rates: settings.rates,
+            presence: settings.presence.map(sharing),
+            history: settings.history,
+            has_last_value: settings.has_last_value,
+            load: load.as_ref().map(|load| state_loader(self.loader(load))),
+            version: version
+                .as_ref()
+                .map(|(every, load)| (*every, version_loader(self.loader(load)))),
+        });
+        let route = Route::channel(Arc::clone(&kind), (target.wrap)(Arc::new(Handlers::new(self))));
         target.table.insert(pattern, route).map_err(|invalid| invalid.why)?;
-        if let Some(listed) = settings.presence {
-            target
-                .table
-                .share_presence(pattern, Vec::new(), listed)
-                .map_err(|invalid| invalid.why)?;
-        }
-        if let Some(history) = settings.history {
-            let added = target.retention.prefer_history(pattern, history);
-            added.map_err(|why| format!("its history is invalid: {why}"))?;
-        }
-        if settings.has_last_value {
-            target.retention.add_last_value(pattern)?;
-        }
-        if let Some(rates) = settings.rates {
-            target.gate.limiter.prefer(pattern, rates)?;
-        }
-        if let Some(load) = &self.load {
-            target.retention.add_state(pattern);
-            let version = self.version.as_ref();
-            let version = version.map(|(every, load)| (*every, version_loader(self.loader(load))));
-            target.gate.states.prefer(pattern, state_loader(self.loader(load)), version)?;
-        }
-        Ok(())
+        target.retention.add_channel(&kind)?;
+        Ok(kind)
     }
 
     /// Wraps a load function for the node. A periodic check has passed no guard, so the wrapper first runs the guard if

@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::{
     api::{handler::AnyHandler, websocket::AnyWebSocketHandler},
     base::{WarningLimiter, logging::info},
-    hub::PresenceSharing,
+    hub::{ChannelKind, PresenceSharing},
 };
 
 /// The handlers of a node, by path template and by name.
@@ -36,11 +36,20 @@ impl Route {
     pub(crate) fn sessions(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
         Self::Sessions(Arc::new(SessionRoute::new(template, handler)))
     }
+
+    /// Returns the route of a kind of channel.
+    #[cfg(feature = "live")]
+    pub(crate) fn channel(kind: Arc<ChannelKind>, handlers: Arc<dyn AnyHandler>) -> Self {
+        let route = SessionRoute::new(&kind.pattern, handlers);
+        Self::Sessions(Arc::new(SessionRoute { kind: Some(kind), ..route }))
+    }
 }
 
 /// A route for sessions. Its handler can be replaced while the node runs.
 pub(crate) struct SessionRoute {
     pub(crate) template: Arc<str>,
+    /// `None` for a raw route.
+    pub(crate) kind: Option<Arc<ChannelKind>>,
     current_handler: RwLock<NamedHandler>,
     /// Rate-limits the warning that the handler has ended a session with an error.
     pub(crate) close_warnings: WarningLimiter,
@@ -48,8 +57,8 @@ pub(crate) struct SessionRoute {
     pub(crate) failure_warnings: WarningLimiter,
     /// Ensures that the hint about sessions that join no topic is logged once per route.
     no_topics_logged: Once,
-    /// What the route's clients see of each other. Unset if presence is not shared.
-    pub(crate) presence_sharing: OnceLock<Arc<PresenceSharing>>,
+    /// What a raw route's clients see of each other. Unset if presence is not shared.
+    presence_sharing: OnceLock<Arc<PresenceSharing>>,
 }
 
 struct NamedHandler {
@@ -62,6 +71,7 @@ impl SessionRoute {
     pub(crate) fn new(template: &str, handler: Arc<dyn AnyHandler>) -> Self {
         Self {
             template: template.into(),
+            kind: None,
             current_handler: RwLock::new(NamedHandler { name: template.to_owned(), handler }),
             close_warnings: WarningLimiter::default(),
             failure_warnings: WarningLimiter::default(),
@@ -77,6 +87,14 @@ impl SessionRoute {
             let route = &*self.template;
             info!(route, "`ready` joins no topic, so clients get only what is sent to them alone");
         });
+    }
+
+    /// Returns what the route's clients see of each other, if it shares presence.
+    pub(crate) fn presence_sharing(&self) -> Option<&Arc<PresenceSharing>> {
+        match &self.kind {
+            Some(kind) => kind.presence.as_ref(),
+            None => self.presence_sharing.get(),
+        }
     }
 
     /// Returns the route's current handler.

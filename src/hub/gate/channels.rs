@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 use tracing::Span;
 
-use super::{Access, CacheKey, Denial, GUARD_TIMEOUT, Requester, Template, run_guard};
+use super::{Access, CacheKey, Denial, GUARD_TIMEOUT, Requester, run_guard};
 use crate::{
     base::clock,
     hub::Hub,
@@ -52,11 +52,9 @@ pub(crate) struct Allowed {
     pub(crate) shown: Option<String>,
 }
 
-/// The guards of all mounted applications.
+/// Runs the guards of all mounted applications.
 #[derive(Default)]
 pub(crate) struct ChannelGuards {
-    /// No topic matches two of the patterns.
-    guards: Vec<(Template, ChannelGuard)>,
     /// The path at which pages connect, and the guard of its presence.
     pub(crate) online: Option<(TopicName, ChannelGuard)>,
     slow_guards: Arc<Mutex<HashMap<GuardCall, LateGuard>>>,
@@ -73,25 +71,6 @@ struct LateGuard {
 }
 
 impl ChannelGuards {
-    /// Adds the guard for the topics of a pattern. The error says why the pattern is invalid.
-    pub(crate) fn add(&mut self, pattern: &str, guard: ChannelGuard) -> Result<(), String> {
-        self.guards.push((Template::parse(pattern)?, guard));
-        Ok(())
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.guards.is_empty()
-    }
-
-    /// Returns whether a topic is a channel of an application.
-    pub(crate) fn covers(&self, topic: &str) -> bool {
-        self.templates().any(|template| template.matches(topic))
-    }
-
-    pub(super) fn templates(&self) -> impl Iterator<Item = &Template> {
-        self.guards.iter().map(|(template, _)| template)
-    }
-
     /// Asks the guard of a topic. Returns `None` if the topic is no channel of an application.
     ///
     /// # Errors
@@ -103,12 +82,11 @@ impl ChannelGuards {
         requester: &Requester,
         topic: &TopicName,
     ) -> Result<Option<Allowed>, Denial> {
-        let found =
-            self.guards.iter().find_map(|(template, guard)| Some((template.params(topic)?, guard)));
-        let Some((params, guard)) = found else { return Ok(None) };
+        let Some(kind) = hub.gate().channels.of(topic) else { return Ok(None) };
+        let params = kind.template.params(topic).unwrap_or_default();
         let is_write = false;
         let access = Access::new(requester.clone(), topic.clone(), params, is_write);
-        let answer = Box::pin(self.decide(hub, guard, access)).await;
+        let answer = Box::pin(self.decide(hub, &kind.guard, access)).await;
         answer.map(Some).map_err(|denial| denial.by_guard_of(topic))
     }
 

@@ -22,7 +22,7 @@ use rustc_hash::FxHashMap;
 use super::{AccessPermit, Cause, Denial, Intent, template::Template};
 use crate::{
     base::clock,
-    hub::Hub,
+    hub::{ChannelKinds, Hub},
     id::{Principal, SessionId},
 };
 
@@ -73,6 +73,19 @@ impl Rates {
     #[must_use]
     pub fn topics(self, topics: Rate) -> Self {
         Self { topics, ..self }
+    }
+
+    /// Checks these limits. The error says which values are valid.
+    pub(crate) fn check(self) -> Result<(), String> {
+        let is_valid = |rate: Rate| {
+            rate.count > 0 && (Duration::from_millis(1)..=Rate::MAX_PERIOD).contains(&rate.period)
+        };
+        if ![self.messages, self.bytes, self.sessions, self.topics].into_iter().all(is_valid) {
+            return Err(
+                "a rate must allow at least 1, in a period between 1 ms and a day".to_owned()
+            );
+        }
+        Ok(())
     }
 
     /// Describes these limits for operators.
@@ -147,11 +160,20 @@ impl Rate {
 /// Identifies the token buckets that a client is charged to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct BucketOwner {
-    /// The index of the pattern whose limits apply. It is beyond the patterns for the defaults.
-    rule: usize,
+    rule: Rule,
     /// The keys of the buckets for messages and bytes, and for sessions and topics.
     sender: u64,
     owner: u64,
+}
+
+/// Which limits apply to a path.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+enum Rule {
+    /// Those of the kind of channel with this index.
+    Channel(usize),
+    /// Those of the pattern with this index.
+    Pattern(usize),
+    Default,
 }
 
 #[derive(Clone, Copy, Hash)]
@@ -170,6 +192,7 @@ enum ClientIdentity<'a> {
 #[derive(Default)]
 pub(crate) struct RateLimiter {
     pub(crate) visitor_key: Option<VisitorKey>,
+    pub(super) channels: ChannelKinds,
     /// The first match wins.
     rules: Vec<(Template, Rates)>,
     hasher: RandomState,
@@ -190,23 +213,8 @@ struct Buckets {
 impl RateLimiter {
     /// Adds the limits for a pattern. The error says which values are valid.
     pub(super) fn add(&mut self, template: Template, rates: Rates) -> Result<(), String> {
-        let is_valid = |rate: Rate| {
-            rate.count > 0 && (Duration::from_millis(1)..=Rate::MAX_PERIOD).contains(&rate.period)
-        };
-        if ![rates.messages, rates.bytes, rates.sessions, rates.topics].into_iter().all(is_valid) {
-            return Err(
-                "a rate must allow at least 1, in a period between 1 ms and a day".to_owned()
-            );
-        }
+        rates.check()?;
         self.rules.push((template, rates));
-        Ok(())
-    }
-
-    /// Adds limits that win over those that were added before. The error says what is invalid.
-    #[cfg(feature = "live")]
-    pub(crate) fn prefer(&mut self, pattern: &str, rates: Rates) -> Result<(), String> {
-        self.add(Template::parse(pattern)?, rates)?;
-        self.rules.rotate_right(1);
         Ok(())
     }
 
@@ -245,7 +253,7 @@ impl RateLimiter {
         topic: &str,
         session: SessionId,
     ) -> BucketOwner {
-        let has_rule = self.rules.iter().any(|(template, _)| template.matches(topic));
+        let has_rule = self.rule_of(topic) != Rule::Default;
         let client = ClientIdentity::Reader(session);
         self.bucket_owner_for(if has_rule { topic } else { path }, client, client)
     }
@@ -350,24 +358,37 @@ impl RateLimiter {
 
     /// Finds the first rule that matches `path`, and derives the client's bucket keys under that rule.
     ///
-    /// `sender` is charged for messages and bytes, and `owner` for new sessions and topics. If no rule matches, the
-    /// index after the last rule stands for the default limits.
+    /// `sender` is charged for messages and bytes, and `owner` for new sessions and topics.
     fn bucket_owner_for(
         &self,
         path: &str,
         sender: ClientIdentity<'_>,
         owner: ClientIdentity<'_>,
     ) -> BucketOwner {
-        let rule = self.rules.iter().position(|(template, _)| template.matches(path));
-        let rule = rule.unwrap_or(self.rules.len());
+        let rule = self.rule_of(path);
         let key = |client: ClientIdentity<'_>| self.hasher.hash_one((rule, client));
         BucketOwner { rule, sender: key(sender), owner: key(owner) }
     }
 
+    fn rule_of(&self, path: &str) -> Rule {
+        let of_channel = self.channels.index_of(path).map(Rule::Channel);
+        of_channel.filter(|&rule| self.rates_of(rule).is_some()).unwrap_or_else(|| {
+            let pattern = self.rules.iter().position(|(template, _)| template.matches(path));
+            pattern.map_or(Rule::Default, Rule::Pattern)
+        })
+    }
+
+    fn rates_of(&self, rule: Rule) -> Option<Rates> {
+        match rule {
+            Rule::Channel(index) => self.channels.get(index)?.rates,
+            Rule::Pattern(index) => self.rules.get(index).map(|(_, rates)| *rates),
+            Rule::Default => None,
+        }
+    }
+
     /// Returns the key and the rate of one bucket.
     fn bucket(&self, bucket_owner: BucketOwner, cause: Cause) -> ((u64, Cause), Rate) {
-        let rates =
-            self.rules.get(bucket_owner.rule).map_or_else(Rates::default, |(_, rates)| *rates);
+        let rates = self.rates_of(bucket_owner.rule).unwrap_or_default();
         let (key, rate) = match cause {
             Cause::ByteRate => (bucket_owner.sender, rates.bytes),
             Cause::SessionRate => (bucket_owner.owner, rates.sessions),

@@ -6,7 +6,7 @@ use crate::proto::Pattern;
 ///
 /// A pattern that matches less than its author meant leaves topics unguarded. So what could be misread is invalid.
 #[derive(Debug)]
-pub(in crate::hub) struct Template {
+pub(crate) struct Template {
     router: matchit::Router<()>,
     /// The pattern without the names of its parameters.
     shape: Option<Pattern>,
@@ -14,7 +14,7 @@ pub(in crate::hub) struct Template {
 
 impl Template {
     /// Reads a pattern. The error says what is wrong with it.
-    pub(in crate::hub) fn parse(pattern: &str) -> Result<Self, String> {
+    pub(crate) fn parse(pattern: &str) -> Result<Self, String> {
         let pattern = if pattern == "*" { "/*" } else { pattern };
         if !pattern.starts_with('/') {
             return Err("it must start with a slash, as \"/chat/{room}\", or be \"*\"".to_owned());

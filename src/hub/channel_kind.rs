@@ -1,0 +1,64 @@
+//! [`ChannelKind`]: what a node knows about one `App::channel`.
+//!
+//! Whatever applies to a topic is looked up here first. The patterns of raw routes are the fallback.
+#![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` has channels"))]
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    PresenceSharing, Rates,
+    gate::{ChannelGuard, Template},
+    shared_state::Loader,
+};
+use crate::proto::History;
+
+/// One kind of channel. Its route holds this record next to its handlers.
+pub(crate) struct ChannelKind {
+    pub(crate) pattern: String,
+    pub(crate) template: Template,
+    pub(crate) guard: ChannelGuard,
+    pub(crate) rates: Option<Rates>,
+    pub(crate) presence: Option<Arc<PresenceSharing>>,
+    pub(crate) history: Option<History>,
+    pub(crate) has_last_value: bool,
+    /// Loads the shared state.
+    pub(crate) load: Option<Loader>,
+    /// Loads only its version, at this interval.
+    pub(crate) version: Option<(Duration, Loader)>,
+}
+
+/// The kinds of channel of all mounted applications. No topic matches two of them. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct ChannelKinds(Arc<[Arc<ChannelKind>]>);
+
+impl ChannelKinds {
+    pub(crate) fn new(kinds: Vec<Arc<ChannelKind>>) -> Self {
+        Self(kinds.into())
+    }
+
+    /// Returns the kind of a topic, if it is a channel of an application.
+    pub(crate) fn of(&self, topic: &str) -> Option<&ChannelKind> {
+        self.get(self.index_of(topic)?)
+    }
+
+    pub(crate) fn index_of(&self, topic: &str) -> Option<usize> {
+        self.iter().position(|kind| kind.template.matches(topic))
+    }
+
+    pub(crate) fn get(&self, index: usize) -> Option<&ChannelKind> {
+        self.0.get(index).map(Arc::as_ref)
+    }
+
+    /// Returns whether a topic is a channel of an application.
+    pub(crate) fn covers(&self, topic: &str) -> bool {
+        self.index_of(topic).is_some()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &ChannelKind> {
+        self.0.iter().map(Arc::as_ref)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
