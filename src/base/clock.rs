@@ -31,6 +31,13 @@ pub(crate) fn calendar() -> SystemTime {
     SystemTime::now()
 }
 
+/// Returns the calendar time in milliseconds since 1970.
+#[cfg(feature = "node")]
+pub(crate) fn unix_millis() -> u64 {
+    let since = calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Sets the calendar of this thread, for tests. From then on, it follows the runtime's clock.
 #[cfg(all(feature = "node", feature = "sim"))]
 pub fn set_calendar(time: SystemTime) {

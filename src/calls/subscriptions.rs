@@ -60,7 +60,7 @@ impl BoundSession {
     /// A channel's refusal is put off while a push from before the request is unhandled, and its outcome is then
     /// undecided. If all outcomes are, the answer first waits briefly for that push.
     pub(super) async fn change_channels(&self, request: Request) -> Result<(), CallError> {
-        let Request { unsubscribe, subscribe } = request;
+        let Request { unsubscribe, subscribe, .. } = request;
         if unsubscribe.len().max(subscribe.len()) > SessionState::MAX_TOPICS {
             return Err(Refusal::new("a request may name at most 128 channels").into());
         }

@@ -792,6 +792,7 @@ mod tests {
                 resumed: false,
                 series: None,
                 expires: None,
+                time: None,
                 answers: true,
                 channels: true,
                 user: None,

@@ -473,6 +473,7 @@ mod tests {
             resumed: false,
             series,
             expires: None,
+            time: None,
             answers: true,
             channels: true,
             user: None,

@@ -164,6 +164,8 @@ impl Refusal {
 /// The codes of the refusals that a node makes by itself.
 #[cfg_attr(not(feature = "live"), allow(dead_code, reason = "most belong to an `App`"))]
 pub(crate) mod code {
+    /// The deadline of a call has passed, or its client has withdrawn it.
+    pub(crate) const CALL_EXPIRED: &str = "call_expired";
     /// A guard has refused the client, or lets it only read.
     pub(crate) const FORBIDDEN: &str = "forbidden";
     /// A handler has failed or panicked.

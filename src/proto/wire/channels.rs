@@ -48,6 +48,9 @@ pub(crate) enum Envelope {
 pub(crate) struct Request {
     pub(crate) unsubscribe: Vec<String>,
     pub(crate) subscribe: Vec<Wanted>,
+    /// The keys of calls that must not begin any more.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) withdraw: Vec<String>,
 }
 
 /// A channel that a client wants.
@@ -93,6 +96,9 @@ pub(crate) struct Outcome {
     /// where an earlier session has ended, or get a gap from the node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) kept: bool,
+    /// True if the channel has an order of its own, and its calls may have deadlines.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) apart: bool,
     /// Why the client may not push.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) readonly: Option<String>,
@@ -250,7 +256,11 @@ mod tests {
         let wanted = Wanted { topic: "/a".into(), history: 5, ..Wanted::default() };
         let push = |message| Envelope::Push { topic: "/caf\u{e9}".into(), message };
         for envelope in [
-            Envelope::Request(Request { subscribe: vec![wanted], unsubscribe: vec!["/b".into()] }),
+            Envelope::Request(Request {
+                subscribe: vec![wanted],
+                unsubscribe: vec!["/b".into()],
+                withdraw: Vec::new(),
+            }),
             push(Message::text("two\nlines")),
             push(Message::text("")),
             push(Message::binary(MAGIC)),

@@ -16,7 +16,7 @@
 //! | client | the same with `"fleeting": true` | a message that is neither stored nor acknowledged |
 //! | client | `{"confirm": NUMBER}` | the application has everything before this mark |
 //! | client | `{"confirm": 0, "had": MESSAGE ID}` | the application has everything up to this message |
-//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"user"`, `"bound"`, `"subscribed"` | always the first |
+//! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"time"`, `"user"`, `"bound"`, `"subscribed"` | always the first |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "message": TEXT}`, optional `"cause"`, `"order"`, `"value"` | a message |
 //! | node | the same with `"binary": BASE64` in place of `"message"` | a message of bytes |
 //! | node | `{"fleeting": NAME, "message": TEXT, "sender": optional PERSON}`, or `binary` | a fleeting message of this topic |
@@ -142,6 +142,8 @@ pub(crate) enum FromNode {
         series: Option<String>,
         /// In how many milliseconds the client's credential expires, if it does.
         expires: Option<u64>,
+        /// The node's calendar in Unix milliseconds, for the deadlines of calls. Earlier versions do not say.
+        time: Option<u64>,
         /// True if the node answers questions, and accepts answers.
         answers: bool,
         /// True if the node opens [envelopes](super::channels).
@@ -321,6 +323,7 @@ struct NodeFields {
     resumed: Option<bool>,
     series: Option<String>,
     expires: Option<u64>,
+    time: Option<u64>,
     #[serde(default)]
     answers: bool,
     #[serde(default)]
@@ -396,6 +399,7 @@ impl FromNode {
                 resumed,
                 series,
                 expires,
+                time,
                 answers,
                 channels,
                 user,
@@ -410,6 +414,7 @@ impl FromNode {
                 .field("resumed", resumed)
                 .optional("series", series)
                 .optional("expires", expires)
+                .optional("time", time)
                 .field("answers", answers)
                 .field("channels", channels)
                 .optional("user", user)
@@ -461,6 +466,7 @@ impl FromNode {
                 resumed: fields.resumed.unwrap_or_default(),
                 series: fields.series,
                 expires: fields.expires,
+                time: fields.time,
                 answers: fields.answers,
                 channels: fields.channels,
                 user: fields.user,
@@ -611,6 +617,7 @@ mod tests {
             resumed,
             series: (!resumed).then(|| "ab".into()),
             expires: resumed.then_some(7),
+            time: None,
             answers: !resumed,
             channels: !resumed,
             user: None,

@@ -145,6 +145,7 @@ impl Dialect {
             resumed,
             series,
             expires,
+            time: Some(clock::unix_millis()),
             answers: true,
             channels: true,
             user: feed.hub().gate().key_of(holder.principal.as_ref()),
