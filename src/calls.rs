@@ -9,6 +9,7 @@
 //! `subscriptions` and `reauthorization` decide which channels a client reads.
 
 mod bound;
+mod deadline;
 mod envelopes;
 mod permission_cache;
 mod pushes;
@@ -44,7 +45,7 @@ use crate::{
     },
     base::Tasks,
     hub::{
-        AccessNews, AccessPermit, Application, BareSocketParts, Call, CountedSocket, Denial,
+        AccessNews, AccessPermit, Application, BareSocketParts, CountedSocket, Denial,
         EventReceivers, GatedMailbox, Hub, Intent, Mailbox, PresenceSharing, RefusalCause,
         RefusedClient, Requester, RouteGuards, SocketQueue,
     },
@@ -71,16 +72,9 @@ pub(crate) struct Routes {
 
 #[derive(Default)]
 struct Mailboxes {
-    by_session: FxHashMap<(SessionId, MailboxKind), Weak<Mailbox>>,
+    by_session: FxHashMap<SessionId, Weak<Mailbox>>,
     /// The map size that triggers a sweep of the entries of dropped mailboxes.
     sweep_at: usize,
-}
-
-/// Which of a session's mailboxes is meant.
-#[derive(Clone, Copy, Eq, Hash, PartialEq)]
-enum MailboxKind {
-    Handler,
-    Requests,
 }
 
 impl Routes {
@@ -94,6 +88,8 @@ impl Routes {
         span: Span,
     ) -> Arc<Self> {
         let has_guards = hub.gate().has_guards() || table.has_guards();
+        let is_channel = table.channel_topics();
+        hub.with(|core, _| core.set_channel_topics(is_channel));
         let requesters = LatestRequests::default();
         let bare_sockets = BareSockets::default();
         let directory =
@@ -119,7 +115,7 @@ impl Routes {
         self.directory.session(id)
     }
 
-    /// Returns a session's mailbox (its queue of handler calls) of this kind, and creates it if none is in use. `None`
+    /// Returns a session's mailbox (its queue of handler calls), and creates it if none is in use. `None`
     /// if the path has no handler.
     ///
     /// Entries of dropped mailboxes are removed whenever the map has doubled, plus 64 so that a small map is rarely
@@ -127,12 +123,11 @@ impl Routes {
     fn session_mailbox(
         &self,
         session: SessionId,
-        kind: MailboxKind,
         path: &str,
         principal: Option<&Principal>,
     ) -> Option<Arc<Mailbox>> {
         let mut mailboxes = self.mailboxes.lock();
-        if let Some(mailbox) = mailboxes.by_session.get(&(session, kind)).and_then(Weak::upgrade) {
+        if let Some(mailbox) = mailboxes.by_session.get(&session).and_then(Weak::upgrade) {
             return Some(mailbox);
         }
         let bound = BoundSession::new(&self.directory, session, path, principal);
@@ -144,21 +139,14 @@ impl Routes {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
             mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
         }
-        mailboxes.by_session.insert((session, kind), Arc::downgrade(&mailbox));
+        mailboxes.by_session.insert(session, Arc::downgrade(&mailbox));
         Some(mailbox)
     }
 }
 
 impl EventReceivers for Routes {
-    /// Returns the session's queue for `call`, or `None` if its path has no handler. Requests about channels have a
-    /// queue of their own, so that they do not wait for handlers.
-    fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>> {
-        let kind = if matches!(call, Call::Request) {
-            MailboxKind::Requests
-        } else {
-            MailboxKind::Handler
-        };
-        self.session_mailbox(session.id, kind, &session.path, session.holder.principal.as_ref())
+    fn mailbox_for(&self, session: &SessionRecord) -> Option<Arc<Mailbox>> {
+        self.session_mailbox(session.id, &session.path, session.holder.principal.as_ref())
     }
 
     /// Acts on a change of access rights. Closes the bare WebSockets (those without a session) of a dismissed user, or
@@ -250,10 +238,7 @@ impl Application for Routes {
     /// delivery of the topics that it chose is held back until their guards agree again.
     fn mailbox(&self, permit: &AccessPermit, session: Option<SessionId>) -> Option<GatedMailbox> {
         let (id, mailbox) = match session {
-            Some(id) => (
-                id,
-                self.session_mailbox(id, MailboxKind::Handler, permit.topic(), permit.principal())?,
-            ),
+            Some(id) => (id, self.session_mailbox(id, permit.topic(), permit.principal())?),
             None => {
                 let bound = BoundSession::for_visitor(&self.directory, permit)?;
                 (bound.id(), Arc::new(Mailbox::new(bound, self.directory.clients.clone())))

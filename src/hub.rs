@@ -100,7 +100,7 @@ pub(crate) use self::{
     load::{Load, LoadFigures},
     mailbox::{
         AccessNews, BoundHandler, Call, EventReceivers, HandlerCall, HandlerFault, Handlers,
-        Mailbox, MailboxFull,
+        Mailbox, MailboxFull, Order,
     },
     missed_ends::MissedEnd,
     push_scope::{

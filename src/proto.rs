@@ -103,6 +103,7 @@ pub use pushing::{
     handled_keys::HandledKeys,
     inbox::{Inbox, InboxMemory, OpenPush},
     post::{Post, PostKey, Posted},
+    queues::PushQueue,
     watches::{Verdict, WatchKey},
 };
 #[cfg(feature = "node")]

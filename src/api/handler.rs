@@ -309,7 +309,7 @@ impl<H: Handler> AnyHandler for H {
                 Call::Heartbeat => self.heartbeat(session).await,
                 Call::Detached(why) => self.detached(session, why).await,
                 Call::Resumed => self.resumed(session).await,
-                Call::Push | Call::Request => {} // The caller turns a push into a message.
+                Call::Push(_) => {} // The caller turns a push into a message.
                 Call::Gap(gap) => self.gap(session, &gap).await,
                 Call::Subscribed(_) => self.subscribed(session).await,
                 Call::Unsubscribed(_) => self.unsubscribed(session).await,

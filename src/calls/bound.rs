@@ -31,12 +31,12 @@ use crate::{
     },
     hub::{
         AccessPermit, BoundHandler, BucketOwner, Call, CurrentCall, Denial, HandlerCall,
-        HandlerFault, RefusalCause, RefusedClient, Visit, counting_topics,
+        HandlerFault, Order, RefusalCause, RefusedClient, Visit, counting_topics,
     },
     id::{Principal, PushKey, SessionId, TopicName},
-    message::{Refusal, refusal::code},
+    message::{Message, Refusal, refusal::code},
     proto::{
-        CallError, Close, CloseCode, CloseReason, Core, FailedCall, FailureKind,
+        CallError, Close, CloseCode, CloseReason, Core, FailedCall, FailureKind, PushQueue,
         wire::channels::Envelope,
     },
 };
@@ -56,6 +56,8 @@ pub(super) struct BoundSession {
     /// True once the handler's `ready` is known to be done, so that later messages need not lock the core
     /// to check.
     is_ready_done: AtomicBool,
+    /// Lets one call at a time run `ready`, and keeps its refusal for the others.
+    ready_refusal: tokio::sync::Mutex<Option<Box<Close>>>,
     /// True once this node has left a push to the next owner, because it shuts down. Later pushes must follow that one.
     pub(super) has_handed_over_push: AtomicBool,
     /// True once a handler has dismissed this client. Its connection has stayed open meanwhile, and may have sent more.
@@ -101,6 +103,7 @@ impl BoundSession {
             route,
             permissions: CachedPermissions::default(),
             is_ready_done: false.into(),
+            ready_refusal: None.into(),
             has_handed_over_push: false.into(),
             is_dismissed: false.into(),
             _visit: None,
@@ -157,30 +160,28 @@ impl BoundSession {
         let denial = Denial::of_close(RefusalCause::Handler, close.clone());
         let aborted = hub.abort(self.id(), close, running_push);
         for push in aborted.dropped {
-            let topic =
-                Envelope::topic_of(&push.message).and_then(|name| TopicName::parse(name).ok());
-            let subject =
-                topic.map_or_else(|| self.subject(), |topic| self.refused_client_in(&topic));
+            let subject = self.sender_of(&push.message);
             hub.gate().refusals().record_dropped_push(&subject, &denial, aborted.is_connected);
         }
     }
 
-    /// Runs a call and records its duration. If the client has sent it (`is_from_client`), first waits for the rate
-    /// limits.
+    /// Runs a call and records its duration. If the client has sent it, first waits for the rate limits of `buckets`.
     ///
     /// Skips the call if the application ends the session during that wait. If the call fails at the limit of topics,
     /// records that as a refusal.
     async fn serve<F>(
         &self,
-        is_from_client: bool,
+        buckets: Option<BucketOwner>,
         call: impl FnOnce(Instant) -> F,
     ) -> Result<(), CallError>
     where
         F: Future<Output = Result<(), CallError>>,
     {
         let mut began = clock::now();
-        if is_from_client && self.must_wait(began) {
-            if !Box::pin(self.try_wait_for_rate()).await {
+        if let Some(buckets) = buckets
+            && self.must_wait(buckets, began)
+        {
+            if !Box::pin(self.try_wait_for(buckets, || self.subject())).await {
                 return Ok(());
             }
             began = clock::now();
@@ -201,9 +202,14 @@ impl BoundSession {
     ///
     /// This is for what no node stores: a plain message, a POST that waits for its answer, or a Socket.IO event. A stored
     /// message goes to `push`.
-    async fn message(&self, call: Call, now: Instant) -> Result<(), CallError> {
+    async fn message(
+        &self,
+        call: Call,
+        buckets: BucketOwner,
+        now: Instant,
+    ) -> Result<(), CallError> {
         self.session.hub().counters().received();
-        self.charge(call.bytes(), now);
+        self.session.hub().gate().limiter().charge_message(buckets, call.bytes(), now);
         self.ensure_ready_called().await?;
         if self.is_dismissed.load(Ordering::Relaxed) {
             return Err(Refusal::new("the session is over").with_code(code::FORBIDDEN).into());
@@ -229,13 +235,13 @@ impl BoundSession {
         if call.is_channel_envelope() {
             // Without a key, the message is never retried or left to another node, which is what `None` would mean.
             // The future is boxed, so that other messages reserve no memory.
-            let push_key = None;
-            return Box::pin(self.handle_envelope(message, push_key)).await.unwrap_or(Ok(()));
+            let push = None;
+            return Box::pin(self.handle_envelope(message, push)).await.unwrap_or(Ok(()));
         }
         let mut retries = Retries::default();
         loop {
             let result = self.call_handler(Call::Message(message.clone())).await;
-            match retries.pause_after(&result) {
+            match retries.pause_after(&result, clock::now()) {
                 Some(pause) if self.try_wait_before_retry(&result, pause).await => {}
                 _ => return result,
             }
@@ -254,7 +260,6 @@ impl BoundSession {
         let hub = self.session.hub();
         match call {
             Call::Ready => self.ready().await,
-            Call::Request => Box::pin(self.answer_request()).await,
             // The client may have reconnected or left since this was queued. Report its current state.
             Call::Detached(_) => match hub.why_detached(self.id()) {
                 Some(why) => {
@@ -311,6 +316,11 @@ impl BoundSession {
             }
             self.charge(call.bytes(), clock::now());
         }
+        self.run_channel_call(call).await
+    }
+
+    /// Calls this channel's handler with a message that is charged already.
+    pub(super) async fn run_channel_call(&self, call: Call) -> Result<(), CallError> {
         self.call_channel_handler(call)
             .await
             .unwrap_or_else(|panicked| Err(panicked.to_error().in_channel(self.session.path())))
@@ -346,6 +356,10 @@ impl BoundSession {
     async fn ready(&self) -> Result<(), CallError> {
         let id = self.id();
         let hub = self.session.hub();
+        let mut refusal = self.ready_refusal.lock().await;
+        if let Some(close) = refusal.clone() {
+            return Err((*close).into());
+        }
         if hub.read(|core| may_be_ready_elsewhere(core, id)) {
             // Boxed, because this is rare, and the timer would enlarge every call's future.
             let ready_settled = hub.until_reported(|core| !may_be_ready_elsewhere(core, id));
@@ -370,7 +384,11 @@ impl BoundSession {
         }
         if ready_flag == Some(false) {
             let ready = self.route.handler().call(&self.session, Call::Ready).await;
-            ready.map_err(|error| self.refuse(&error))?;
+            if let Err(error) = ready {
+                let close = self.refuse(&error);
+                *refusal = Some(Box::new(close.clone()));
+                return Err(close.into());
+            }
             let has_topics = hub.with(|core, now| {
                 core.set_ready(id, now);
                 let topics = core.replica().topics();
@@ -401,28 +419,42 @@ impl BoundSession {
             .clone()
     }
 
-    /// Returns whether [`try_wait_for_rate`](Self::try_wait_for_rate) would wait.
-    fn must_wait(&self, now: Instant) -> bool {
+    /// Returns whether [`try_wait_for`](Self::try_wait_for) would wait.
+    pub(super) fn must_wait(&self, buckets: BucketOwner, now: Instant) -> bool {
         let hub = self.session.hub();
-        hub.load().is_behind(now) || hub.gate().limiter().wait(self.bucket_owner, now).is_some()
+        hub.load().is_behind(now) || hub.gate().limiter().wait(buckets, now).is_some()
     }
 
-    /// Returns the rate that the client has used up, if this is a channel of an `App` with a rate of its own.
-    pub(super) fn exceeded_own_rate(&self, sender: &Self) -> Option<RefusalCause> {
-        if !self.is_channel || self.bucket_owner == sender.bucket_owner {
-            return None;
+    /// Charges an ephemeral call to this channel's own rate, if it has one. The error is the rate that is used up.
+    pub(super) fn charge_own_ephemeral_rate(
+        &self,
+        sender: &Self,
+        call: &Call,
+    ) -> Result<(), RefusalCause> {
+        if self.bucket_owner != sender.bucket_owner {
+            let limiter = self.session.hub().gate().limiter();
+            let buckets = self.bucket_owner.for_ephemeral_calls();
+            limiter.check(buckets, clock::now()).map_err(|denial| denial.cause())?;
+            limiter.charge_message(buckets, call.bytes(), clock::now());
         }
-        let limiter = self.session.hub().gate().limiter();
-        limiter.wait(self.bucket_owner, clock::now()).map(|(_, cause)| cause)
+        Ok(())
+    }
+
+    async fn try_wait_for_rate(&self) -> bool {
+        self.try_wait_for(self.bucket_owner, || self.subject()).await
     }
 
     /// Waits until the node has capacity and the client's rate limits allow its next message. Returns false if the
     /// client is over its limits and the application has ended the session: the caller then drops the message, so that
     /// the backlog of a flooding client is not worked off.
-    async fn try_wait_for_rate(&self) -> bool {
+    pub(super) async fn try_wait_for(
+        &self,
+        buckets: BucketOwner,
+        subject: impl FnOnce() -> RefusedClient,
+    ) -> bool {
         let directory = self.session.directory();
         directory.hub.load().wait_for_capacity().await;
-        if directory.hub.gate().limiter().wait(self.bucket_owner, clock::now()).is_none() {
+        if directory.hub.gate().limiter().wait(buckets, clock::now()).is_none() {
             return true;
         }
         let is_dismissed = || {
@@ -430,7 +462,7 @@ impl BoundSession {
             closed.is_some_and(|closed| closed.reason == CloseReason::Application)
         };
         if !is_dismissed() {
-            Box::pin(directory.wait_for_rate_limits(self.bucket_owner, &self.subject())).await;
+            Box::pin(directory.wait_for_rate_limits(buckets, &subject())).await;
         }
         !is_dismissed()
     }
@@ -451,6 +483,12 @@ impl BoundSession {
             principal: self.session.principal().cloned(),
             session: Some(self.id()),
         }
+    }
+
+    /// Describes this client in the channel to which it has sent a message.
+    pub(super) fn sender_of(&self, message: &Message) -> RefusedClient {
+        let topic = Envelope::topic_of(message).and_then(|name| TopicName::parse(name).ok());
+        topic.map_or_else(|| self.subject(), |topic| self.refused_client_in(&topic))
     }
 
     /// Describes this client in one of its channels, for refusal statistics and logs.
@@ -480,13 +518,29 @@ impl Drop for BoundSession {
 impl BoundHandler for BoundSession {
     /// Each kind of call has a future of its own, so that the frequent ones allocate no room for the others.
     fn call(&self, call: Call) -> BoxFuture<'_, Result<(), CallError>> {
-        let is_from_client = matches!(call, Call::Push | Call::Request) || call.is_message();
         match call {
-            Call::Push => Box::pin(self.serve(is_from_client, |_| self.push())),
-            _ if call.is_message() => {
-                Box::pin(self.serve(is_from_client, |now| self.message(call, now)))
+            Call::Push(queue) => {
+                Box::pin(self.serve(Some(self.bucket_owner), move |_| self.push(queue)))
             }
-            _ => Box::pin(self.serve(is_from_client, |_| self.dispatch(call))),
+            _ if call.is_message() => {
+                let buckets = match self.order_of(&call) {
+                    Order::Ephemeral(_) => self.bucket_owner.for_ephemeral_calls(),
+                    _ => self.bucket_owner,
+                };
+                Box::pin(self.serve(Some(buckets), move |now| self.message(call, buckets, now)))
+            }
+            _ => Box::pin(self.serve(None, |_| self.dispatch(call))),
+        }
+    }
+
+    fn order_of(&self, call: &Call) -> Order {
+        match call {
+            Call::Push(queue) => Order::In(*queue),
+            Call::Message(message) => Envelope::topic_of(message)
+                .filter(|topic| self.session.directory().table.is_channel(topic))
+                .map_or(Order::SESSION, |topic| Order::Ephemeral(PushQueue::of_channel(topic))),
+            Call::Disconnect(_) => Order::Last,
+            _ => Order::SESSION,
         }
     }
 
@@ -496,8 +550,7 @@ impl BoundHandler for BoundSession {
 
     fn record_displaced(&self, call: &Call) {
         let Call::Message(message) = call else { return };
-        let topic = Envelope::topic_of(message).and_then(|name| TopicName::parse(name).ok());
-        let subject = topic.map_or_else(|| self.subject(), |topic| self.refused_client_in(&topic));
+        let subject = self.sender_of(message);
         let why = "too many calls of its client wait for a handler";
         self.record_dropped_fleeting(&subject, RefusalCause::Handler, why);
     }

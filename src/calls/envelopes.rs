@@ -21,6 +21,7 @@ use tracing::Span;
 use super::{
     bound::BoundSession,
     permission_cache::{CachedPermission, PermissionCheck},
+    pushes::StartedPush,
     reauthorization::GUARD_BACKOFF,
 };
 use crate::{
@@ -43,6 +44,9 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a session outlasts the refusal of its own path, so that the refused call's answer reaches its client.
 const LAST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How many calls one request may withdraw. Further ones are ignored.
+const MAX_WITHDRAWN: usize = 128;
 
 /// The phase of a session while one of its pushes waits for the gate.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -69,15 +73,19 @@ struct CheckContext {
 }
 
 impl BoundSession {
-    /// Handles an envelope: a request about channels, or a push to one. `key` is that of its push, if it is stored.
+    /// Handles an envelope: a request about channels, or a push to one. `push` is set if it is stored.
     /// Returns `None` if the push is left to another node.
     pub(super) async fn handle_envelope(
         &self,
         message: &Message,
-        key: Option<&PushKey>,
+        push: Option<&StartedPush>,
     ) -> Option<Result<(), CallError>> {
+        let key = push.map(|push| &push.key);
         let (topic, message) = match Envelope::decode(message) {
-            Some(Envelope::Request(request)) => return Some(self.change_channels(request).await),
+            Some(Envelope::Request(request)) => {
+                self.withdraw_calls(&request.withdraw);
+                return Some(self.change_channels(request).await);
+            }
             Some(Envelope::Push { topic, message }) => (TopicName::parse(&topic), message),
             None => {
                 return self.refuse_unroutable(
@@ -88,21 +96,27 @@ impl BoundSession {
             }
         };
         match topic {
-            Ok(topic) => self.route_to_channel(&topic, Call::Message(message), key).await,
+            Ok(topic) => self.route_to_channel(&topic, Call::Message(message), push).await,
             Err(error) => self.refuse_unroutable(&self.subject(), key, error.to_string()),
         }
     }
 
     /// Asks the gate whether the client may write to the channel `topic`, and then passes `call` to the channel's
-    /// handler. `key` is that of the push, if the call is a stored one. Returns the handler's result or the refusal, or
+    /// handler. `push` is set if the call is a stored one. Returns the handler's result or the refusal, or
     /// `None` if the push is left to another node.
     pub(super) async fn route_to_channel(
         &self,
         topic: &TopicName,
         call: Call,
-        key: Option<&PushKey>,
+        push: Option<&StartedPush>,
     ) -> Option<Result<(), CallError>> {
+        let key = push.map(|push| &push.key);
         let is_fleeting = key.is_none() && matches!(call, Call::Message(_));
+        if let Some(push) = push
+            && let Err(expired) = self.wait_for_channel_rate(topic, push).await
+        {
+            return Some(Err(expired));
+        }
         let user = self.session.requester().holder().principal.clone();
         let permit = match key {
             Some(key) => self.admit_stored_push(topic, key).await?,
@@ -120,14 +134,45 @@ impl BoundSession {
                 return Some(Err(denial.to_failed_call().into()));
             }
         };
+        if let Some(push) = push
+            && let Err(expired) = self.check_not_expired(push)
+        {
+            return Some(Err(expired));
+        }
+        let is_retry = push.is_some_and(|push| push.retries.has_begun());
         match Self::admitted(self.session.directory(), self.id(), &permit) {
             Some(channel) if is_fleeting => Some(channel.handle_fleeting_call(self, call).await),
+            Some(channel) if is_retry => Some(channel.run_channel_call(call).await),
             Some(channel) => Some(channel.handle_channel_call(self, call).await),
             None => {
                 let reason = "no route handles pushes to this topic".into();
                 self.refuse_unroutable(&self.refused_client_in(topic), key, reason)
             }
         }
+    }
+
+    fn withdraw_calls(&self, keys: &[String]) {
+        for key in keys.iter().take(MAX_WITHDRAWN).filter_map(|key| key.parse().ok()) {
+            self.session.hub().with(|core, now| core.withdraw_call(self.id(), &key, now));
+        }
+    }
+
+    /// Waits until a channel's own rate allows the first run of a call. The guard decides only afterwards, because the
+    /// user may be removed meanwhile.
+    async fn wait_for_channel_rate(
+        &self,
+        topic: &TopicName,
+        push: &StartedPush,
+    ) -> Result<(), CallError> {
+        self.check_not_expired(push)?;
+        let directory = self.session.directory();
+        let buckets =
+            directory.hub.gate().limiter().buckets_of(topic, self.id(), self.session.principal());
+        if buckets != self.bucket_owner && !push.retries.has_begun() {
+            // After a dismissal, `handle_channel_call` drops the call.
+            self.try_wait_for(buckets, || self.refused_client_in(topic)).await;
+        }
+        Ok(())
     }
 
     /// Ends the subscription to a channel whose guard has refused a call of `user` for good. Does nothing if the client
@@ -160,12 +205,20 @@ impl BoundSession {
     /// Passes an ephemeral call from `sender` to this channel's handler, unless it exceeds the channel's rate. Records
     /// a call that no handler can take, because its client gets no answer.
     async fn handle_fleeting_call(&self, sender: &Self, call: Call) -> Result<(), CallError> {
-        // A call that waited for its rate would be stale, and would delay all calls behind it.
-        if let Some(cause) = self.exceeded_own_rate(sender) {
-            self.record_dropped_fleeting(&self.subject(), cause, "it exceeds its channel's rate");
-            return Ok(());
-        }
-        let result = self.handle_channel_call(sender, call).await;
+        let result = if self.is_channel {
+            // A call that waited for its rate would be stale.
+            if let Err(cause) = self.charge_own_ephemeral_rate(sender, &call) {
+                self.record_dropped_fleeting(
+                    &self.subject(),
+                    cause,
+                    "it exceeds its channel's rate",
+                );
+                return Ok(());
+            }
+            self.run_channel_call(call).await
+        } else {
+            self.handle_channel_call(sender, call).await
+        };
         if let Err(error) = &result {
             let refusal = error.answer().to_refusal();
             let why = match refusal.code() {

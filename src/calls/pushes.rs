@@ -7,24 +7,39 @@ use std::{
 
 use tracing::Span;
 
-use super::{bound::BoundSession, permission_cache::CachedPermission};
+use super::{bound::BoundSession, deadline::Deadline, permission_cache::CachedPermission};
 use crate::{
     api::handler::Retries,
-    base::logging::debug,
-    hub::{Call, CurrentCall, PushScope},
-    id::PushKey,
+    base::{clock, logging::debug},
+    hub::{Call, CurrentCall, Denial, PushScope, RefusalCause},
+    id::{PushKey, SessionId},
     message::Message,
-    proto::{CallError, Core, HandlerRun, PushFacts, wire::channels::Envelope},
+    proto::{CallError, Core, HandlerRun, PushFacts, PushQueue, wire::channels::Envelope},
 };
 
 /// A push that this node has begun.
-struct StartedPush {
-    key: PushKey,
+pub(super) struct StartedPush {
+    pub(super) key: PushKey,
+    queue: PushQueue,
     message: Message,
     facts: PushFacts,
     at: Instant,
     /// True if access is remembered, and the client is connected here as a writer of the push's channel.
     may_skip_gate: bool,
+    deadline: Option<Deadline>,
+    pub(super) retries: Retries,
+}
+
+impl StartedPush {
+    fn is_late(&self) -> bool {
+        self.deadline.is_some_and(|deadline| deadline.has_passed(clock::unix_millis()))
+    }
+
+    /// Returns whether the client has given the call up, so that no run may begin.
+    fn has_expired(&self, core: &Core, session: SessionId, now: Instant) -> bool {
+        (self.is_late() || core.is_call_withdrawn(session, &self.key, now))
+            && !core.is_inherited(session, &self.key)
+    }
 }
 
 /// The result of trying to begin a session's next push.
@@ -37,18 +52,21 @@ enum NextPush {
 }
 
 impl BoundSession {
-    /// Passes the next push to the handler. Does nothing if no push is pending, or if another node must run it.
+    /// Runs the next push of a queue. Does nothing if no push is pending, or if another node must run it.
     ///
     /// If the push has just begun to wait for another node, keeps the client's request for the guards that will check
     /// it.
-    pub(super) async fn push(&self) -> Result<(), CallError> {
+    pub(super) async fn push(&self, queue: PushQueue) -> Result<(), CallError> {
         let hub = self.session.hub();
-        if self.has_handed_over_push.load(Ordering::Relaxed) {
-            return Ok(());
+        let _running;
+        if queue != PushQueue::Requests {
+            if self.has_handed_over_push.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+            _running = hub.begin_run();
+            self.ensure_ready_called().await?;
         }
-        let _running = hub.begin_run();
-        self.ensure_ready_called().await?;
-        match &hub.with(|core, now| self.begin_next_push(core, now)) {
+        match &mut hub.with(|core, now| self.begin_next_push(core, queue, now)) {
             NextPush::Started(push) => self.run(push).await,
             NextPush::WaitsForOtherNode => {
                 self.retain_http_request();
@@ -58,31 +76,24 @@ impl BoundSession {
         }
     }
 
-    /// Answers the client's next request about its channels, if there is one for this node. Such a request travels as a
-    /// push, and so is run like one.
-    pub(super) async fn answer_request(&self) -> Result<(), CallError> {
-        let begun = self.session.hub().with(|core, now| {
-            let (key, message) = core.begin_request(self.id(), now)?;
-            Some(StartedPush {
-                key,
-                message,
-                facts: PushFacts::default(),
-                at: now,
-                may_skip_gate: false,
-            })
-        });
-        match &begun {
-            Some(request) => self.run(request).await,
-            None => Ok(()),
+    /// Refuses a call that its client has given up.
+    pub(super) fn check_not_expired(&self, push: &StartedPush) -> Result<(), CallError> {
+        let hub = self.session.hub();
+        if !hub.read(|core| push.has_expired(core, self.id(), clock::now())) {
+            return Ok(());
         }
+        let refusal = Deadline::refusal(clock::unix_millis());
+        let denial = Denial::new(RefusalCause::Handler, refusal.reason().to_owned());
+        let _ = hub.gate().refusals().refuse(&self.sender_of(&push.message), denial);
+        Err(refusal.into())
     }
 
     /// Marks the session's next push as running and returns it, if one may run on this node now. Returns
     /// `WaitsForOtherNode` the first time that a push is found which must still wait.
-    fn begin_next_push(&self, core: &mut Core, now: Instant) -> NextPush {
+    fn begin_next_push(&self, core: &mut Core, queue: PushQueue, now: Instant) -> NextPush {
         let id = self.id();
         let was_held = core.has_held_push(id);
-        let Some((key, message)) = core.begin_push(id, now) else {
+        let Some((key, message)) = core.begin_push_in(id, queue, now) else {
             let is_newly_held = !was_held && core.has_held_push(id);
             return if is_newly_held { NextPush::WaitsForOtherNode } else { NextPush::Nothing };
         };
@@ -91,30 +102,50 @@ impl BoundSession {
             && Envelope::topic_of(&message)
                 .or_else(|| self.own_path_as_channel())
                 .is_some_and(|topic| core.is_connected_writer(id, topic));
-        NextPush::Started(StartedPush { key, message, facts, at: now, may_skip_gate })
+        let is_for_app = self.is_channel || matches!(queue, PushQueue::Channel(_));
+        let retries = if is_for_app { Retries::of_channel(id) } else { Retries::default() };
+        let may_skip_gate = may_skip_gate && !core.is_call_withdrawn(id, &key, now);
+        NextPush::Started(StartedPush {
+            key,
+            queue,
+            message,
+            facts,
+            at: now,
+            may_skip_gate,
+            deadline: None,
+            retries,
+        })
     }
 
     /// Runs the handler for a push that this node has begun, with retries, and then marks the push as handled. Ends the
     /// session if the handler closes it. If this node cannot finish the push, gives it up, so that the session's owner
     /// can begin it again.
-    async fn run(&self, push: &StartedPush) -> Result<(), CallError> {
-        let (id, hub, key) = (self.id(), self.session.hub(), &push.key);
+    async fn run(&self, push: &mut StartedPush) -> Result<(), CallError> {
+        let (id, hub) = (self.id(), self.session.hub());
+        let StartedPush { queue, facts, .. } = *push;
+        let key = &push.key.clone();
+        let finish = |core: &mut Core, now| {
+            core.finish_push(id, key, now);
+            core.continue_queue(id, queue);
+        };
+        if let PushQueue::Channel(_) = queue {
+            push.deadline = Deadline::take_from(&mut push.message);
+        }
         self.charge(push.message.len(), push.at);
         if key.answered().is_some() {
             // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
-            hub.with(|core, now| core.finish_push(id, key, now));
+            hub.with(finish);
             return Ok(());
         }
         hub.counters().received();
-        let mut retries = Retries::default();
-        let call = || CurrentCall::of_push(id, key, push.facts, self.scope(push.facts));
-        while let Some((result, pause)) = call().during(self.run_once(push, &mut retries)).await {
+        let call = || CurrentCall::of_push(id, key, facts, self.scope(facts));
+        while let Some((result, pause)) = call().during(self.run_once(push)).await {
             let Some(pause) = pause else {
                 match &result {
                     Err(CallError::EndsSession { close, .. }) => {
                         self.abort(close.clone(), Some(key))
                     }
-                    _ => hub.with(|core, now| core.finish_push(id, key, now)),
+                    _ => hub.with(finish),
                 }
                 return result;
             };
@@ -125,7 +156,10 @@ impl BoundSession {
                 break;
             }
         }
-        hub.with(|core, now| core.resign_push(id, key, now));
+        hub.with(|core, now| {
+            core.resign_push(id, key, now);
+            core.continue_queue(id, queue);
+        });
         // A node that shuts down would begin the same push again, without any pause.
         self.has_handed_over_push
             .store(self.session.directory().clients.is_cancelled(), Ordering::Relaxed);
@@ -147,39 +181,34 @@ impl BoundSession {
     /// the push is left to another node.
     async fn run_once(
         &self,
-        push: &StartedPush,
-        retries: &mut Retries,
+        push: &mut StartedPush,
     ) -> Option<(Result<(), CallError>, Option<Duration>)> {
-        let StartedPush { key, message, .. } = push;
-        let result = if let Some((permission, pushed)) = self.cached_permission(push, retries) {
+        let message = &push.message;
+        let result = if let Some((permission, pushed)) = self.cached_permission(push) {
             permission.channel.handle_channel_call(self, Call::Message(pushed)).await
         } else if Envelope::is_one(message) {
-            Box::pin(self.handle_envelope(message, Some(key))).await?
+            Box::pin(self.handle_envelope(message, Some(push))).await?
         } else if self.is_channel {
             let call = Call::Message(message.clone());
-            Box::pin(self.route_to_channel(self.session.path(), call, Some(key))).await?
+            Box::pin(self.route_to_channel(self.session.path(), call, Some(push))).await?
         } else {
             self.call_handler(Call::Message(message.clone())).await
         };
         self.note_dismissal();
-        let pause = retries.pause_after(&result);
+        let pause = push.retries.pause_after(&result, clock::now());
         if pause.is_none() {
             self.session.conclude(&result);
             if let Err(CallError::Failed(failed)) = &result {
-                self.report_failure(key, message, failed);
+                self.report_failure(&push.key, message, failed);
             }
         }
         Some((result, pause))
     }
 
     /// Returns the valid cached permission for a push's channel, and the message without its envelope. Returns `None`
-    /// for a retry, which comes after a pause and so must ask the gate.
-    fn cached_permission(
-        &self,
-        push: &StartedPush,
-        retries: &Retries,
-    ) -> Option<(Arc<CachedPermission>, Message)> {
-        if !push.may_skip_gate || retries.has_begun() {
+    /// for a run that is late or comes after a pause, which needs all checks.
+    fn cached_permission(&self, push: &StartedPush) -> Option<(Arc<CachedPermission>, Message)> {
+        if !push.may_skip_gate || push.retries.has_begun() || push.is_late() {
             return None;
         }
         let (topic, message) = if Envelope::is_one(&push.message) {
@@ -187,7 +216,11 @@ impl BoundSession {
         } else {
             (self.own_path_as_channel()?, push.message.clone())
         };
-        Some((self.permissions.find(topic, push.at)?, message))
+        let permission = self.permissions.find(topic, push.at)?;
+        let channel = &permission.channel;
+        let must_wait = channel.bucket_owner != self.bucket_owner
+            && channel.must_wait(channel.bucket_owner, push.at);
+        (!must_wait).then_some((permission, message))
     }
 
     /// Returns the session's path, if that is a channel of an `App`.

@@ -4,6 +4,7 @@
 use super::bound::BoundSession;
 use crate::{
     api::handler::Retries,
+    base::clock,
     hub::{AnswerSlot, Call},
     message::Message,
     proto::CallError,
@@ -24,20 +25,18 @@ impl BoundSession {
     /// Runs the handler of the client's own channel for one call, and again after a pause while it asks for a retry.
     /// The handler's answer goes into `answer`.
     async fn call_until_done(&self, message: Message, answer: AnswerSlot) -> Result<(), CallError> {
-        let mut retries = Retries::default();
+        let mut retries = Retries::of_channel(self.id());
         loop {
             let call = Call::Asked(message.clone(), answer.clone());
             // A client without a session has just passed the gate.
             let result = match self.session.allowed() {
                 Some(_) => self.handle_channel_call(self, call).await,
                 None => {
-                    let push_key = None;
-                    self.route_to_channel(self.session.path(), call, push_key)
-                        .await
-                        .unwrap_or(Ok(()))
+                    let push = None;
+                    self.route_to_channel(self.session.path(), call, push).await.unwrap_or(Ok(()))
                 }
             };
-            match retries.pause_after(&result) {
+            match retries.pause_after(&result, clock::now()) {
                 Some(pause) if self.try_wait_before_retry(&result, pause).await => {}
                 _ => return result,
             }

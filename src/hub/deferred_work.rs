@@ -29,8 +29,8 @@ use crate::{
     base::clock,
     id::NodeId,
     proto::{
-        Budget, CoreEvent, Detachment, Lane, LeaseState, NodeEvent, Position, Posted, Reading,
-        Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
+        Budget, CoreEvent, Detachment, Lane, LeaseState, NodeEvent, Position, Posted, PushQueue,
+        Reading, Selection, SessionRecord, StartAt, SubscriptionKey, Verdict,
     },
 };
 
@@ -165,8 +165,12 @@ impl LockedState {
                 CoreEvent::SessionEnded { session, reason } => {
                     work.calls.push((session, Call::Disconnect(reason)));
                 }
-                CoreEvent::Pushed { session } => work.calls.push((session, Call::Push)),
-                CoreEvent::Requested { session } => work.calls.push((session, Call::Request)),
+                CoreEvent::Pushed { session } => {
+                    work.calls.push((session, Call::Push(PushQueue::Session)))
+                }
+                CoreEvent::Queued { session, queue } => {
+                    work.calls.push((session, Call::Push(queue)))
+                }
                 CoreEvent::NodeDied { session } => {
                     work.calls.push((session, Call::Detached(Detachment::NodeDied)));
                 }

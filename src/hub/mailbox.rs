@@ -1,12 +1,14 @@
-//! The queues through which handlers are called, one call at a time and in order.
+//! The queues through which handlers are called. Calls begin in order, and a call that has to wait holds
+//! up only those that must [follow](Order::follows) it.
 //!
 //! A *call* here is any invocation of a handler: for a message, but also for a gap, a heartbeat or a disconnect.
 //!
 //! A mailbox belongs to a session, not to a connection. Calls that come over a WebSocket, in a POST
 //! and from the sweeper go through the same queue. Only a bare WebSocket has a mailbox of its own.
-//! A task runs the queue while it holds calls, so an idle session costs no task.
+//! Only a call that waits has a task, so an idle session costs no task.
 
 mod inline;
+mod order;
 
 use std::{
     collections::VecDeque,
@@ -24,14 +26,15 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::Span;
 
+pub(crate) use self::order::Order;
 use super::AnswerSlot;
 use crate::{
     base::{Tasks, logging::quietly, message_of},
     id::{SessionId, TopicName},
     message::Message,
     proto::{
-        CallError, Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, SessionRecord,
-        wire::channels::Envelope,
+        CallError, Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, PushQueue,
+        SessionRecord, wire::channels::Envelope,
     },
 };
 
@@ -41,6 +44,9 @@ const MAX_WAITING: usize = 64;
 /// How many bytes of messages may wait for a handler. At the limit, the node does not read from the client.
 const MAX_WAITING_BYTES: usize = 1 << 20;
 
+/// How many calls may run at once. At the limit, all others wait.
+const MAX_RUNNING: usize = 256;
+
 /// A call to the handler of a session.
 #[derive(Debug)]
 pub(crate) enum Call {
@@ -48,10 +54,8 @@ pub(crate) enum Call {
     Message(Message),
     /// A call to a channel of an `App` that is not stored, and where its answer goes.
     Asked(Message, AnswerSlot),
-    /// A push waits to be handled, and must be fetched from the hub.
-    Push,
-    /// The same for a request about channels. It has a mailbox of its own, so that no handler delays it.
-    Request,
+    /// A push waits in this queue, and must be fetched from the core.
+    Push(PushQueue),
     Heartbeat,
     /// The client's connection is gone.
     Detached(Detachment),
@@ -125,9 +129,8 @@ impl HandlerCall for Call {
             | Self::Disconnect(_)
             | Self::Gap(_)
             | Self::Heartbeat
-            | Self::Push
+            | Self::Push(_)
             | Self::Ready
-            | Self::Request
             | Self::Resumed
             | Self::Subscribed(_)
             | Self::Unsubscribed(_) => 0,
@@ -168,6 +171,10 @@ impl HandlerCall for Call {
             Self::Gap(gap) => gap,
             Self::Detached(_) => return queued_calls.any(|call| matches!(call, Self::Detached(_))),
             Self::Resumed => return queued_calls.any(|call| matches!(call, Self::Resumed)),
+            Self::Push(queue) if *queue != PushQueue::Session => {
+                return queued_calls
+                    .any(|call| matches!(call, Self::Push(other) if other == queue));
+            }
             _ => return false,
         };
         let earlier = queued_calls.rev().find_map(|call| match call {
@@ -187,6 +194,12 @@ impl HandlerCall for Call {
 pub(crate) trait BoundHandler<C = Call>: Send + Sync {
     /// Calls the handler.
     fn call(&self, call: C) -> Pin<Box<dyn Future<Output = Result<(), CallError>> + Send + '_>>;
+
+    /// Returns which other calls this one must wait for.
+    fn order_of(&self, call: &C) -> Order {
+        let _ = call;
+        Order::SESSION
+    }
 
     /// Ends the session or the WebSocket, because the handler returned an error or panicked.
     fn end(&self, close: Close);
@@ -225,8 +238,13 @@ pub(crate) struct Mailbox<C = Call> {
 
 struct Queue<C> {
     calls: VecDeque<QueuedCall<C>>,
+    /// How many of `calls` take room, and their bytes.
+    waiting: usize,
     bytes: usize,
-    is_running: bool,
+    /// The calls that have begun and not ended.
+    running: Vec<Order>,
+    /// True while some task begins the calls that are due. Only one does, so that they begin in order.
+    is_starting: bool,
     /// Why the session ends, if the handler has ended it. The handler then receives only the last call.
     ended: Option<Box<Close>>,
     /// Tasks that wait for room: that of the session's attachment, and those of requests.
@@ -235,8 +253,11 @@ struct Queue<C> {
 
 struct QueuedCall<C> {
     call: C,
-    answer: Option<oneshot::Sender<Result<(), CallError>>>,
+    order: Order,
+    answer: Option<ResultSender>,
 }
+
+type ResultSender = oneshot::Sender<Result<(), CallError>>;
 
 impl<C: HandlerCall> Mailbox<C> {
     pub(crate) fn new(handler: impl BoundHandler<C> + 'static, tasks: Tasks) -> Self {
@@ -245,7 +266,7 @@ impl<C: HandlerCall> Mailbox<C> {
 
     /// Queues a call even if there is no room. This is for calls that cannot be refused.
     pub(crate) fn post(self: &Arc<Self>, call: C) {
-        self.enqueue(QueuedCall { call, answer: None }, &Span::current());
+        self.enqueue(call, None, &Span::current());
     }
 
     /// Does the same as [`post`](Self::post), and returns where the handler's result arrives.
@@ -255,7 +276,7 @@ impl<C: HandlerCall> Mailbox<C> {
         call: C,
     ) -> oneshot::Receiver<Result<(), CallError>> {
         let (answer, answered) = oneshot::channel();
-        self.enqueue(QueuedCall { call, answer: Some(answer) }, &Span::current());
+        self.enqueue(call, Some(answer), &Span::current());
         answered
     }
 
@@ -285,12 +306,7 @@ impl<C: HandlerCall> Mailbox<C> {
     pub(crate) async fn ask(self: &Arc<Self>, call: C) -> Result<(), Close> {
         poll_fn(|cx| self.poll_room(cx)).await;
         let (answer, answered) = oneshot::channel();
-        let queued = QueuedCall { call, answer: Some(answer) };
-        if self.try_mark_running() {
-            self.run_call_inline(queued);
-        } else {
-            self.enqueue(queued, &Span::current());
-        }
+        self.call_after(|| self.enqueue(call, Some(answer), &Span::current()));
         let shutting_down = |_| Close::new(CloseCode::GoingAway, "the node is shutting down");
         Ok(answered.await.map_err(shutting_down)??)
     }
@@ -323,41 +339,35 @@ impl<C: HandlerCall> Mailbox<C> {
         let may_drop =
             |queued: &QueuedCall<C>| queued.answer.is_none() && queued.call.is_fleeting();
         let oldest = queue.calls.iter().position(may_drop)?;
-        let call = queue.calls.remove(oldest)?.call;
-        queue.bytes -= call.bytes();
-        Some(call)
+        Some(queue.remove(oldest)?.call)
     }
 
-    /// Queues a call. If the mailbox is idle, spawns a task in `span` that runs calls until the queue is
-    /// empty.
-    fn enqueue(self: &Arc<Self>, queued: QueuedCall<C>, span: &Span) {
+    /// Queues a call. If it may begin and no task is beginning calls, spawns one in `span`.
+    fn enqueue(self: &Arc<Self>, call: C, answer: Option<ResultSender>, span: &Span) {
+        let order = self.handler.order_of(&call);
         let mut queue = self.queue.lock();
-        if queued.call.try_merge(queue.calls.iter_mut().map(|waiting| &mut waiting.call)) {
+        if call.try_merge(queue.calls.iter_mut().map(|waiting| &mut waiting.call)) {
             return;
         }
-        queue.bytes += queued.call.bytes();
-        queue.calls.push_back(queued);
-        if !std::mem::replace(&mut queue.is_running, true) {
+        queue.waiting += usize::from(order.takes_room());
+        queue.bytes += call.bytes();
+        queue.calls.push_back(QueuedCall { call, order, answer });
+        if !queue.is_starting && !queue.running.contains(&order) {
+            queue.is_starting = true;
             drop(queue);
-            let mailbox = Arc::clone(self);
-            self.tasks.spawn(span.clone(), async move { mailbox.run().await });
-        }
-    }
-
-    async fn run(self: Arc<Self>) {
-        while let Some(queued) = self.take() {
-            self.run_call(queued).await;
+            self.spawn_starter(span.clone());
         }
     }
 
     /// Runs a queued call, and sends the result to a waiting caller. Once the session has ended, only the last call
     /// reaches the handler.
-    async fn run_call(&self, QueuedCall { call, answer }: QueuedCall<C>) {
+    async fn run_call(&self, QueuedCall { call, order, answer }: QueuedCall<C>) {
         let ended = self.queue.lock().ended.clone();
         let result = match ended {
             Some(close) if !call.is_last() => Err((*close).into()),
             _ => self.call_handler(call).await,
         };
+        self.queue.lock().running.retain(|running| *running != order);
         if let Some(answer) = answer {
             let _ = answer.send(result); // The caller may have stopped waiting.
         }
@@ -387,16 +397,13 @@ impl<C: HandlerCall> Mailbox<C> {
         result
     }
 
-    /// Dequeues the next call. If the queue is empty, marks the mailbox as idle.
+    /// Dequeues the next call that may begin, and marks it as running. If there is none, the caller stops starting.
     fn take(&self) -> Option<QueuedCall<C>> {
         let mut queue = self.queue.lock();
-        let queued = queue.calls.pop_front();
+        let queued = queue.next_due().and_then(|index| queue.remove(index));
         match &queued {
-            Some(queued) => queue.bytes -= queued.call.bytes(),
-            None => {
-                queue.is_running = false;
-                queue.calls = VecDeque::new();
-            }
+            Some(queued) => queue.running.push(queued.order),
+            None => queue.stop_starting(),
         }
         let waiting =
             if queue.has_room() { std::mem::take(&mut queue.room_waiters) } else { Vec::new() };
@@ -413,16 +420,45 @@ impl<C> Default for Queue<C> {
         Self {
             calls: VecDeque::new(),
             bytes: 0,
-            is_running: false,
+            waiting: 0,
+            running: Vec::new(),
+            is_starting: false,
             ended: None,
             room_waiters: Vec::new(),
         }
     }
 }
 
-impl<C> Queue<C> {
+impl<C: HandlerCall> Queue<C> {
+    fn remove(&mut self, index: usize) -> Option<QueuedCall<C>> {
+        let queued = self.calls.remove(index)?;
+        self.waiting -= usize::from(queued.order.takes_room());
+        self.bytes -= queued.call.bytes();
+        Some(queued)
+    }
+
+    fn stop_starting(&mut self) {
+        self.is_starting = false;
+        // An idle session keeps no buffer.
+        if self.calls.is_empty() {
+            self.calls = VecDeque::new();
+            self.running.shrink_to_fit();
+        }
+    }
+
+    /// Returns the index of the first call that follows neither a running call nor an earlier queued one.
+    fn next_due(&self) -> Option<usize> {
+        if self.running.len() >= MAX_RUNNING {
+            return None;
+        }
+        self.calls.iter().enumerate().position(|(index, queued)| {
+            let earlier = self.calls.range(..index).map(|earlier| &earlier.order);
+            !self.running.iter().chain(earlier).any(|&other| queued.order.follows(other))
+        })
+    }
+
     fn has_room(&self) -> bool {
-        self.calls.len() < MAX_WAITING && self.bytes < MAX_WAITING_BYTES
+        self.waiting < MAX_WAITING && self.bytes < MAX_WAITING_BYTES
     }
 }
 
@@ -434,8 +470,8 @@ impl<C> fmt::Debug for Mailbox<C> {
 
 /// The receivers of the core's events.
 pub(crate) trait EventReceivers: Send + Sync {
-    /// Returns the mailbox for a call, if the session's path has a handler.
-    fn mailbox_for(&self, session: &SessionRecord, call: &Call) -> Option<Arc<Mailbox>>;
+    /// Returns a session's mailbox, if its path has a handler.
+    fn mailbox_for(&self, session: &SessionRecord) -> Option<Arc<Mailbox>>;
 
     fn handle_access(&self, news: AccessNews);
 }
@@ -465,9 +501,9 @@ impl Handlers {
     pub(crate) fn call(&self, session: &SessionRecord, call: Call) {
         let Some((receivers, span)) = self.0.get() else { return };
         if let Some(mailbox) =
-            receivers.upgrade().and_then(|receivers| receivers.mailbox_for(session, &call))
+            receivers.upgrade().and_then(|receivers| receivers.mailbox_for(session))
         {
-            mailbox.enqueue(QueuedCall { call, answer: None }, span);
+            mailbox.enqueue(call, None, span);
         }
     }
 

@@ -196,8 +196,8 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         self
     }
 
-    /// Limits how often a client may call, with a [`Rate`](crate::Rate), or sets all its [`Rates`]. A client with a
-    /// session is slowed, and its ephemeral calls beyond the rate are dropped. A POST gets 429. Defaults to
+    /// Limits how often a client may call each topic, with a [`Rate`](crate::Rate), or sets all its [`Rates`]. Further
+    /// calls wait, and a POST gets 429. Ephemeral calls are counted apart, and further ones are dropped. Defaults to
     /// [`Rates::default`].
     #[doc(alias = "throttle", alias = "rate_limit")]
     pub fn rate(mut self, rates: impl Into<Rates>) -> Self {

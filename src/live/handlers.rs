@@ -38,10 +38,10 @@ use crate::{
     proto::{CallError, Close, CloseCode, FailureKind, ShownBy},
 };
 
-/// After how long a handler is reported, because it delays its client's later calls.
+/// After how long a handler is reported, because it delays its client's later calls to that channel.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// When a handler is cancelled. Its client's later calls wait behind it, and a page waits 30 s for an answer.
+/// When a handler is cancelled. A page waits 30 s for an answer.
 const TIME_LIMIT: Duration = Duration::from_secs(25);
 
 /// The handlers of one kind of channel, on one node.

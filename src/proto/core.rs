@@ -21,6 +21,7 @@ mod delayed_confirmation;
 mod disk;
 mod doubts;
 mod exclusive;
+mod expired_calls;
 mod final_messages;
 mod fleeting;
 #[cfg(feature = "node")]
@@ -150,8 +151,7 @@ pub struct Core {
     queues: Queues,
     /// True while the replica's queued changes are being handled.
     is_handling_changes: bool,
-    /// True if this node leaves further pushes to its peers.
-    are_pushes_stopped: bool,
+    scheduling: push_scheduler::Scheduling,
     /// True once this node is about to leave.
     leaving: bool,
 }
@@ -189,7 +189,7 @@ impl Core {
             sweeps: SweepTimer::default(),
             queues: Queues::default(),
             is_handling_changes: false,
-            are_pushes_stopped: false,
+            scheduling: push_scheduler::Scheduling::default(),
             leaving: false,
         }
     }

@@ -11,6 +11,7 @@ pub(super) mod outcomes;
 pub(super) mod post;
 pub(super) mod posts;
 pub(super) mod pushes;
+pub(super) mod queues;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node runs handlers"))]
 pub(super) mod repeats;
 pub(super) mod runner;

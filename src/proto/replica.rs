@@ -421,15 +421,14 @@ impl Replica {
         self.sessions.get(&session).map(|known| &known.inbox)
     }
 
-    /// Marks the session's first open push that this node has not begun as begun, and returns it. `is_request` selects
-    /// between requests about channels and pushes for a handler. See [`Inbox::begin`].
+    /// See [`Inbox::begin`].
     pub(super) fn begin_push(
         &mut self,
         session: SessionId,
         runner: Runner,
-        is_request: bool,
+        is_in_queue: impl Fn(&OpenPush) -> bool,
     ) -> Option<&OpenPush> {
-        self.known_mut(session)?.inbox.begin(runner, is_request)
+        self.known_mut(session)?.inbox.begin(runner, is_in_queue)
     }
 
     /// Records that this node stops working for a session. The next owner must follow all that it has done so far.

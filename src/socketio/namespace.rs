@@ -284,8 +284,7 @@ impl AnyHandler for Namespace {
                         lost((socket, why)).await;
                     }
                 }
-                Call::Push
-                | Call::Request
+                Call::Push(_)
                 | Call::Heartbeat
                 | Call::Resumed
                 | Call::Gap(_)

@@ -164,6 +164,21 @@ impl RouteTable {
         }
     }
 
+    /// Returns whether the route of a topic is a channel of an `App`.
+    pub(crate) fn is_channel(&self, topic: &str) -> bool {
+        self.sessions_at(topic).is_some_and(|route| route.kind.is_some())
+    }
+
+    /// Returns a function that does the same as [`is_channel`](Self::is_channel), and holds no handler.
+    pub(crate) fn channel_topics(&self) -> impl Fn(&str) -> bool + use<> {
+        let mut routes = matchit::Router::new();
+        for (template, route) in &self.templates {
+            let is_channel = matches!(route, Route::Sessions(route) if route.kind.is_some());
+            let _ = routes.insert(template, is_channel); // The table has taken the same templates.
+        }
+        move |topic| routes.at(topic).is_ok_and(|found| *found.value)
+    }
+
     /// Returns whether any route has a guard of its own.
     pub(crate) fn has_guards(&self) -> bool {
         self.handlers.values().any(|handler| handler.has_guard())

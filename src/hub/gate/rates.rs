@@ -166,6 +166,13 @@ pub(crate) struct BucketOwner {
     owner: u64,
 }
 
+impl BucketOwner {
+    /// Returns the same limits with other buckets for messages and bytes, so that a typing notice delays no message.
+    pub(crate) fn for_ephemeral_calls(self) -> Self {
+        Self { sender: !self.sender, ..self }
+    }
+}
+
 /// Which limits apply to a path.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 enum Rule {
@@ -366,8 +373,11 @@ impl RateLimiter {
         owner: ClientIdentity<'_>,
     ) -> BucketOwner {
         let rule = self.rule_of(path);
-        let key = |client: ClientIdentity<'_>| self.hasher.hash_one((rule, client));
-        BucketOwner { rule, sender: key(sender), owner: key(owner) }
+        // A session has the rate of a channel in each of its topics, so that one room's slow mode delays no other.
+        let has_session = matches!(sender, ClientIdentity::Session(_) | ClientIdentity::Reader(_));
+        let topic = (has_session && matches!(rule, Rule::Channel(_))).then_some(path);
+        let sender = self.hasher.hash_one((rule, sender, topic));
+        BucketOwner { rule, sender, owner: self.hasher.hash_one((rule, owner)) }
     }
 
     fn rule_of(&self, path: &str) -> Rule {

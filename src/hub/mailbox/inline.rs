@@ -7,7 +7,7 @@
 use std::{
     future::Future,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Waker},
 };
 
 use tracing::Span;
@@ -19,55 +19,65 @@ impl<C: HandlerCall> Mailbox<C> {
     ///
     /// The caller must hold no lock that a handler can wait for, and must not be a handler itself.
     pub(crate) fn try_call(self: &Arc<Self>, call: C) -> Result<(), MailboxFull<C>> {
-        if !self.try_mark_running() {
-            return self.try_post(call);
-        }
-        self.run_call_inline(QueuedCall { call, answer: None });
-        Ok(())
+        self.call_after(|| self.try_post(call))
     }
 
-    /// Runs `action`, which may queue a call in this mailbox, and returns its result. If the handler was idle, starts
-    /// that call in the current task instead of spawning one.
+    /// Runs `action`, which may queue a call in this mailbox, and returns its result. If that call may begin, it does so
+    /// in the current task.
     pub(crate) fn call_after<T>(self: &Arc<Self>, action: impl FnOnce() -> T) -> T {
-        let is_idle = self.try_mark_running();
+        let is_starter = self.try_become_starter();
         let result = action();
-        if is_idle && let Some(queued) = self.take() {
-            self.run_call_inline(queued);
+        if is_starter && let Some(queued) = self.take() {
+            self.start(queued);
+            if !self.try_stop_starting() {
+                self.spawn_starter(Span::current());
+            }
         }
         result
     }
 
-    /// Marks the queue as running. Returns false if it was running already.
-    pub(super) fn try_mark_running(&self) -> bool {
-        !std::mem::replace(&mut self.queue.lock().is_running, true)
+    /// Passes the right to begin calls on to a new task.
+    pub(super) fn spawn_starter(self: &Arc<Self>, span: Span) {
+        let mailbox = Arc::clone(self);
+        self.tasks.spawn(span, async move { mailbox.start_due() });
     }
 
-    /// Calls the handler after [`try_mark_running`](Self::try_mark_running). Spawns a task if the handler has to wait,
-    /// or if more calls were queued meanwhile.
-    pub(super) fn run_call_inline(self: &Arc<Self>, queued: QueuedCall<C>) {
+    /// Takes the right to begin calls. Returns false if another task has it.
+    fn try_become_starter(&self) -> bool {
+        !std::mem::replace(&mut self.queue.lock().is_starting, true)
+    }
+
+    /// Gives that right up, unless a call is due.
+    fn try_stop_starting(&self) -> bool {
+        let mut queue = self.queue.lock();
+        if queue.next_due().is_none() {
+            queue.stop_starting();
+        }
+        !queue.is_starting
+    }
+
+    fn start_due(self: &Arc<Self>) {
+        while let Some(queued) = self.take() {
+            self.start(queued);
+        }
+    }
+
+    /// Polls a call once. If it has to wait, spawns a task that finishes it, and then begins the calls that follow it.
+    fn start(self: &Arc<Self>, queued: QueuedCall<C>) {
         let mailbox = Arc::clone(self);
-        let mut first_call = Box::pin(async move {
+        let mut call = Box::pin(async move {
             mailbox.run_call(queued).await;
             mailbox
         });
-        match first_call.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(mailbox) if mailbox.try_mark_idle() => {}
-            Poll::Ready(mailbox) => self.tasks.spawn(Span::current(), mailbox.run()),
-            // The spawned task polls the future again at once, which registers that task's waker.
-            Poll::Pending => {
-                self.tasks.spawn(Span::current(), async move { first_call.await.run().await });
-            }
+        if call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            // The task polls the future again at once, which registers that task's waker.
+            self.tasks.spawn(Span::current(), async move {
+                let mailbox = call.await;
+                if mailbox.try_become_starter() {
+                    mailbox.start_due();
+                }
+            });
         }
-    }
-
-    /// Returns whether the queue is empty, and if so marks it as not running.
-    fn try_mark_idle(&self) -> bool {
-        let mut queue = self.queue.lock();
-        queue.is_running = !queue.calls.is_empty();
-        if !queue.is_running {
-            queue.calls = Default::default(); // An idle session keeps no buffer.
-        }
-        !queue.is_running
     }
 }
 

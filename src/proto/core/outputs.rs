@@ -214,10 +214,13 @@ pub enum CoreEvent {
         /// The session that sent it.
         session: SessionRecord,
     },
-    /// A client's request about its channels is open, and this node must answer it.
-    Requested {
+    /// A push is open in another queue than the session's own: see [`Core::begin_push_in`]. One event stands for all
+    /// pushes of that queue.
+    Queued {
         /// The session that sent it.
         session: SessionRecord,
+        /// Its queue.
+        queue: crate::proto::PushQueue,
     },
     /// The node of a client has died, and this node must notify the handler of the client's session.
     NodeDied {

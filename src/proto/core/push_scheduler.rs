@@ -1,29 +1,50 @@
 //! When this node may run the pushes of one session.
 //!
-//! The pushes for handlers run one at a time in the whole cluster. A client's requests about its channels have a queue
-//! of their own, so that no handler delays them. [`Core::may_begin_push`] decides for both, and [`Core::advance_wait`] ends each wait.
+//! The pushes of each [queue](PushQueue) run one at a time in the whole cluster. [`Core::may_begin_push`] decides, and
+//! [`Core::advance_wait`] ends each wait.
 //!
 //! A push is *open* until its handler has returned. Its *runner* is the node that has begun it. This node is *in doubt*
 //! if it may be behind its peers, so that another node may have had the session meanwhile. To *follow* operations is to
 //! make all nodes apply this node's next operations only after them.
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has channels"))]
 
-use std::time::Instant;
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use crate::{
-    id::{MessageId, PushKey, SessionId},
+    id::{MessageId, PushKey, Seq, SessionId},
     message::Message,
     proto::{
-        Core, CoreEvent, Op, OpenPush, Parting,
+        Core, CoreEvent, Op, OpenPush, Parting, Position, PushQueue,
         pushing::{
             fence::{Fence, Missing},
+            queues::ChannelTopics,
             runner::Runner,
         },
         replication::sync_state::Freshness,
     },
 };
 
+/// What this node needs to begin pushes, apart from their sessions.
+#[derive(Debug, Default)]
+pub(super) struct Scheduling {
+    pub(super) topics: ChannelTopics,
+    /// The operations that this node had when it last lost a peer. That peer may have begun the pushes among them.
+    pub(super) known_at_last_loss: Position,
+    /// The number of this node's last run.
+    last_run: Seq,
+    /// True if this node leaves further pushes to its peers.
+    is_stopped: bool,
+}
+
 impl Core {
+    /// Sets which topics have queues of their own. Call it before any push begins.
+    pub fn set_channel_topics(
+        &mut self,
+        is_channel: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) {
+        self.scheduling.topics = ChannelTopics(Arc::new(is_channel));
+    }
+
     /// Returns the next push that a session's handler must receive, and marks it as begun. Returns `None` if
     /// there is none for this node's handler now:
     ///
@@ -37,18 +58,39 @@ impl Core {
     /// even if another node owned the session for a while. On every node, the handler's operations for this
     /// push come after the operation that accepted it, and after the operations for earlier pushes.
     pub fn begin_push(&mut self, session: SessionId, now: Instant) -> Option<(PushKey, Message)> {
-        let is_request = false;
-        self.begin_next_push(session, is_request, now)
+        self.begin_push_in(session, PushQueue::Session, now)
     }
 
-    /// Returns the client's next request about its channels, and marks it as begun.
-    pub(crate) fn begin_request(
+    /// Does the same as [`begin_push`](Self::begin_push) for any queue. The caller runs one push of a queue at a time,
+    /// and then calls [`continue_queue`](Self::continue_queue).
+    pub fn begin_push_in(
         &mut self,
         session: SessionId,
+        queue: PushQueue,
         now: Instant,
     ) -> Option<(PushKey, Message)> {
-        let is_request = true;
-        self.begin_next_push(session, is_request, now)
+        if !self.may_begin_push(session, queue, now) {
+            return None;
+        }
+        self.scheduling.last_run = self.scheduling.last_run.next();
+        let runner = Runner(MessageId::new(self.id, self.scheduling.last_run));
+        let is_in_queue =
+            |push: &OpenPush| self.scheduling.topics.queue_of(&push.key, &push.message) == queue;
+        let OpenPush { key, id, message, .. } =
+            self.replica.begin_push(session, runner, is_in_queue)?.clone();
+        // Peers must apply the push before its effects, or they could not record those effects.
+        if !self.replica.is_retired(id.origin) {
+            self.follow_journal(id.origin, id.seq.next(), now);
+        }
+        self.follow_handled_pushes(session, now);
+        Some((key, message))
+    }
+
+    /// Reports a queue again if it has further pushes. Those of the session's own queue are reported one by one.
+    pub fn continue_queue(&mut self, session: SessionId, queue: PushQueue) {
+        if queue != PushQueue::Session && self.has_open_push_in(session, queue) {
+            self.report_queue(session, queue);
+        }
     }
 
     /// Gives up this node's run of a push, so that the session's owner can begin the push again.
@@ -71,7 +113,7 @@ impl Core {
     /// Advances what a session of this node waits for before its pushes may run: its fence, and pushes that other nodes
     /// still run. Sends the due queries to peers, and raises a new fence if a node that ran a push is lost. Wakes the
     /// connection once it may deliver messages again. Reports the unhandled pushes to the hub again once the fence is
-    /// passed or the wait has ended.
+    /// passed or such a run has ended.
     pub(super) fn advance_wait(&mut self, session: SessionId, now: Instant) {
         if self.sync.has_unnoticed_pause(now) {
             self.check_pause(now); // A pause must not count as a wait for an answer.
@@ -82,17 +124,19 @@ impl Core {
         if wait.fence.is_none() && wait.running.has_lost_runner(&self.peers.liveness) {
             return self.raise_fence(session, now);
         }
+        let runs_before = wait.running.0.len();
         let was_holding_reads = self.is_asking(session);
         let passed_fence = self.waits.advance(session, claim, &mut self.peers, &self.replica, now);
         if passed_fence.is_some() || was_holding_reads && !self.is_asking(session) {
             self.attachments.wake_session(session);
             self.queues.note_news();
         }
-        let has_wait_ended = self.waits.get(session).is_none();
+        let has_run_ended =
+            self.waits.get(session).is_none_or(|wait| wait.running.0.len() < runs_before);
         if let Some(fence) = &passed_fence {
             self.handle_fence_passed(session, fence, now);
         }
-        if passed_fence.is_some() || has_wait_ended {
+        if passed_fence.is_some() || has_run_ended {
             self.report_open_pushes(session);
             self.handle_push_progress(session, now);
         }
@@ -115,22 +159,22 @@ impl Core {
         {
             self.raise_fence(session, now); // The accepting node took itself for the owner, and may run the push.
         }
-        self.report_push(session, key);
+        if let Some(push) = self.replica.open_push(session, key) {
+            self.report_queue(session, self.queue_of(push));
+        }
     }
 
     /// Queues an event, so that the hub runs a push that is not handled yet. Does nothing unless this node owns the
     /// session and has finished taking it over.
-    fn report_push(&mut self, session: SessionId, key: &PushKey) {
-        let Some(push) = self.replica.open_push(session, key) else { return };
+    fn report_queue(&mut self, session: SessionId, queue: PushQueue) {
         if let Some(known) = self.replica.session(session)
             && known.claim.node == self.id
             && !self.is_taking_over(session)
         {
             let session = known.clone();
-            self.queues.push(if push.is_request() {
-                CoreEvent::Requested { session }
-            } else {
-                CoreEvent::Pushed { session }
+            self.queues.push(match queue {
+                PushQueue::Session => CoreEvent::Pushed { session },
+                _ => CoreEvent::Queued { session, queue },
             });
         }
     }
@@ -169,7 +213,7 @@ impl Core {
 
     /// Lets this node begin no further push that a peer could run instead, because it is about to shut down.
     pub(crate) fn stop_beginning_pushes(&mut self) {
-        self.are_pushes_stopped = true;
+        self.scheduling.is_stopped = true;
     }
 
     /// Returns the last open push for a handler that the client has sent before the request `key`.
@@ -178,21 +222,40 @@ impl Core {
         earlier.filter(|push| !push.is_request()).last().map(|push| push.key.clone())
     }
 
-    /// Returns whether this node may begin a push: it owns the session, is not leaving, and has passed the fence. A
-    /// push for a handler also waits for other nodes' runs. Raises the fence if this node is in doubt.
+    pub(super) fn queue_of(&self, push: &OpenPush) -> PushQueue {
+        self.scheduling.topics.queue_of(&push.key, &push.message)
+    }
+
+    pub(super) fn has_open_push_in(&self, session: SessionId, queue: PushQueue) -> bool {
+        self.replica
+            .inbox(session)
+            .is_some_and(|inbox| inbox.open().any(|push| self.queue_of(push) == queue))
+    }
+
+    /// Returns the pushes of a session that other nodes run.
+    pub(super) fn running_elsewhere(&self, session: SessionId) -> impl Iterator<Item = &OpenPush> {
+        let runs = self.waits.get(session).into_iter().flat_map(|wait| &wait.running.0);
+        runs.filter_map(move |(key, _)| self.replica.open_push(session, key))
+    }
+
+    /// Returns whether this node may begin a push: it owns the session, is not leaving, and has passed the fence, and no
+    /// other node runs a push of that queue. Raises the fence if this node is in doubt.
     ///
-    /// `is_request` is true for a request about channels, such as a subscription. A node that is stopping still begins
-    /// those, but leaves the pushes for handlers to its peers, if it has any.
-    fn may_begin_push(&mut self, session: SessionId, is_request: bool, now: Instant) -> bool {
-        let is_stopping = self.are_pushes_stopped && !is_request && !self.peers.linked().is_empty();
+    /// A node that is stopping still begins requests, but leaves the pushes for handlers to its peers, if it has any.
+    fn may_begin_push(&mut self, session: SessionId, queue: PushQueue, now: Instant) -> bool {
+        let is_request = queue == PushQueue::Requests;
+        let is_stopping =
+            self.scheduling.is_stopped && !is_request && !self.peers.linked().is_empty();
         if self.replica.owner(session) != Some(self.id) || self.leaving || is_stopping {
             return false;
         }
         self.raise_fence_if_in_doubt(session, now);
+        let is_taken = self.running_elsewhere(session).any(|push| self.queue_of(push) == queue);
         let Some(wait) = self.waits.get_mut(session) else { return true };
+        let must_wait = is_taken || wait.fence.is_some();
         // Note that a handler is kept waiting, which is worth a warning if it lasts.
-        wait.is_held |= !is_request;
-        is_request && wait.fence.is_none()
+        wait.is_held |= must_wait && !is_request;
+        !must_wait
     }
 
     /// Gives up the right to run the session's pushes, until all peers have answered.
@@ -200,33 +263,6 @@ impl Core {
         self.replica.note_work(session);
         self.waits.raise_fence(session, &self.peers, now);
         self.advance_wait(session, now);
-    }
-
-    /// Marks the session's next push as begun by this node, and returns its key and its message. Returns `None` if
-    /// there is none, or if this node may not run it now.
-    ///
-    /// `is_request` chooses the queue: true for the client's requests about channels, such as subscriptions, and false
-    /// for the pushes for handlers. Whatever this node does next is ordered after the push's acceptance, and after the
-    /// session's handled pushes.
-    fn begin_next_push(
-        &mut self,
-        session: SessionId,
-        is_request: bool,
-        now: Instant,
-    ) -> Option<(PushKey, Message)> {
-        if !self.may_begin_push(session, is_request, now) {
-            return None;
-        }
-        // The run is identified by this node and the current end of its journal.
-        let runner = Runner(MessageId::new(self.id, self.replica.applied().get(self.id)));
-        let OpenPush { key, id, message, .. } =
-            self.replica.begin_push(session, runner, is_request)?.clone();
-        // Peers must apply the push before its effects, or they could not record those effects.
-        if !self.replica.is_retired(id.origin) {
-            self.follow_journal(id.origin, id.seq.next(), now);
-        }
-        self.follow_handled_pushes(session, now);
-        Some((key, message))
     }
 
     /// Orders this node's next operations after those of the earlier owners, and checks whether the session must end.
@@ -255,9 +291,12 @@ impl Core {
     /// Reports all open pushes again.
     fn report_open_pushes(&mut self, session: SessionId) {
         let inbox = self.replica.inbox(session).into_iter();
-        let open = inbox.flat_map(|inbox| inbox.open().map(|push| push.key.clone()));
-        for key in open.collect::<Vec<_>>() {
-            self.report_push(session, &key);
+        let open = inbox.flat_map(|inbox| inbox.open().map(|push| self.queue_of(push)));
+        let mut reported = BTreeSet::new();
+        for queue in open.collect::<Vec<_>>() {
+            if reported.insert(queue) || queue == PushQueue::Session {
+                self.report_queue(session, queue);
+            }
         }
     }
 }

@@ -84,8 +84,11 @@ impl Core {
         }
         let is_duplicate = inbox.has(key, now);
         if !is_duplicate {
-            // While peers lag behind, each client has one open push. Its handler may wait for an answer.
-            let is_throttled = !inbox.is_idle() && key.answered().is_none() && self.is_ahead(now);
+            // While peers lag behind, each queue has one open push. Its handler may wait for an answer.
+            let is_throttled = !inbox.is_idle()
+                && key.answered().is_none()
+                && self.is_ahead(now)
+                && self.has_open_push_in(session, self.scheduling.topics.queue_of(key, message));
             // The client sends this push again in its next session.
             let is_closing = (self.replica.deferred_close(session).is_some()
                 || self.is_spared(session))

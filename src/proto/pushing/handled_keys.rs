@@ -21,7 +21,7 @@ const MAX_RANGES: usize = 32;
 /// The keys of a closed session's last pushes.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct HandledKeys {
-    /// For each run of the client, its last numbers without a gap.
+    /// Runs of the client, each with a range of handled numbers.
     runs: Vec<(u64, Range<u64>)>,
     /// The named keys, the latest first.
     named: Vec<Arc<str>>,
@@ -43,26 +43,34 @@ impl HandledKeys {
     /// Creates the set of a session's handled pushes from the keys of its accepted ones. `runs` has the accepted
     /// numbers of each client run, a series of pushes that the client numbers in order. `named` has the keys that are
     /// names, oldest first, of which the newest `MAX_NAMED` are kept. `open` pushes are not handled, so they are left
-    /// out, and a run's range ends before its first open push.
+    /// out. Later pushes of other channels may be handled.
     pub(super) fn new<'a>(
         runs: impl Iterator<Item = (u64, Range<u64>)>,
         mut calls: CallKeys,
         named: impl DoubleEndedIterator<Item = &'a Arc<str>>,
         open: &[&PushKey],
     ) -> Self {
-        let runs = runs.map(|(run, numbers)| {
-            let open = open.iter().filter_map(|key| match key {
-                PushKey::Counted { epoch: run_id, number } if *run_id == run => Some(*number),
-                _ => None,
-            });
-            (run, numbers.start..open.min().unwrap_or(numbers.end))
-        });
+        let mut ranges = Vec::new();
+        for (run, mut numbers) in runs {
+            // The open pushes of a run are in the order of their numbers.
+            for key in open {
+                if let PushKey::Counted { epoch: run_id, number } = key
+                    && *run_id == run
+                    && numbers.contains(number)
+                {
+                    ranges.push((run, numbers.start..*number));
+                    numbers.start = number + 1;
+                }
+            }
+            ranges.push((run, numbers));
+        }
+        ranges.retain(|(_, numbers)| !numbers.is_empty());
         let is_handled = |name: &Arc<str>| !open.contains(&&PushKey::Named(Arc::clone(name)));
         let named = named.rev().filter(|name| is_handled(name)).take(MAX_NAMED).cloned();
         for call in open.iter().copied().filter_map(CallKey::of) {
             calls.remove(call);
         }
-        Self { runs: runs.collect(), named: named.collect(), calls, sender: None }
+        Self { runs: ranges, named: named.collect(), calls, sender: None }
     }
 
     /// Adds the key of a push that a node has handled after the close.

@@ -41,6 +41,7 @@ use super::{
     facts::PushFacts,
     handled_keys::HandledKeys,
     outcomes::KeptAnswer,
+    queues,
     repeats::{EarlierEvent, EarlierEvents, EventKind},
     runner::{Runner, Running},
 };
@@ -50,8 +51,12 @@ use crate::{
     proto::{Entry, Position, Threshold},
 };
 
-/// How many pushes of one session may be open. At the limit, the node stops reading from its client.
-const MAX_OPEN: usize = 64;
+/// How many pushes of one session may be open. At the limit, the node stops reading from its client. So clients hold
+/// back the calls of a busy channel.
+const MAX_OPEN: usize = 256;
+
+/// How many of those may be other pushes than calls and requests in envelopes.
+const MAX_OPEN_PLAIN: usize = 64;
 
 /// How many bytes of one session's pushes may be open. At the limit, the node stops reading from
 /// its client.
@@ -63,9 +68,6 @@ const MAX_RUNS: usize = 16;
 
 /// How many numbers of a run may be missing. At the limit, the lowest one counts as done.
 const MAX_MISSING: usize = 1_024;
-
-/// The first bytes of a request about channels: see `wire/channels.rs`.
-const REQUEST: &[u8] = b"\xffexosphere\0r";
 
 /// The push numbers seen from one run of a client. Each run numbers its pushes separately.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -139,7 +141,7 @@ impl OpenPush {
 
     /// Returns whether this is a client's request about its channels, which no handler receives.
     pub(crate) fn is_request(&self) -> bool {
-        self.message.as_bytes().starts_with(REQUEST) && self.key.is_question()
+        queues::is_request(&self.key, &self.message)
     }
 }
 
@@ -234,18 +236,13 @@ impl Inbox {
         self.open.iter()
     }
 
-    /// Marks the first unhandled push that this node has not begun as begun by `runner`, and returns it. If
-    /// `is_request` is true, it looks only at the client's requests about channels, and otherwise only at the pushes
-    /// for a handler.
+    /// Marks the first push of a queue that this node has not begun as begun by `runner`, and returns it.
     pub(in crate::proto) fn begin(
         &mut self,
         runner: Runner,
-        is_request: bool,
+        is_in_queue: impl Fn(&OpenPush) -> bool,
     ) -> Option<&OpenPush> {
-        let push = self
-            .open
-            .iter_mut()
-            .find(|push| push.runner.is_none() && push.is_request() == is_request)?;
+        let push = self.open.iter_mut().find(|push| push.runner.is_none() && is_in_queue(push))?;
         push.runner = Some(runner);
         Some(push)
     }
@@ -302,8 +299,18 @@ impl Inbox {
     /// Returns whether another push may be accepted.
     pub fn has_room(&self) -> bool {
         let bytes: usize = self.open.iter().map(|push| push.message.len()).sum();
-        !Threshold::OpenPushes.is_crossed_if(self.open.len() >= MAX_OPEN)
+        let is_plain = |push: &&OpenPush| {
+            matches!(push.key, PushKey::Counted { .. })
+                || !push.message.as_bytes().starts_with(queues::MAGIC)
+        };
+        let plain = self.open.iter().filter(is_plain).count();
+        !Threshold::OpenPushes.is_crossed_if(self.open.len() >= MAX_OPEN || plain >= MAX_OPEN_PLAIN)
             && !Threshold::OpenPushBytes.is_crossed_if(bytes >= MAX_OPEN_BYTES)
+    }
+
+    /// Returns whether any key is remembered by its name.
+    pub(in crate::proto) fn has_names(&self) -> bool {
+        self.named.iter().next().is_some()
     }
 
     /// Returns whether no push is open.
@@ -781,7 +788,7 @@ mod tests {
         for number in [1, 4, 2, 3] {
             inbox.accept(push(key(number), number), now);
         }
-        let next = || inbox.begin(Runner(at(9)), false).map(|push| push.key.clone());
+        let next = || inbox.begin(Runner(at(9)), |_| true).map(|push| push.key.clone());
         let told: Vec<_> = std::iter::from_fn(next).collect();
         assert_eq!(told, [1, 2, 3, 4].map(key));
     }

@@ -8,8 +8,8 @@
 //!       the runner resigns, or is lost
 //! ```
 //!
-//! A node names its run in its handover, and in its answers to [queries](super::fence). The owner begins no push for a
-//! handler while that run lasts. If the runner is lost, the owner asks all peers, because one may know that the run has ended.
+//! A node names its run in its handover, and in its answers to [queries](super::fence). The owner begins no push of that
+//! queue while that run lasts. If the runner is lost, the owner asks all peers, because one may know that the run has ended.
 
 use std::time::Instant;
 
@@ -20,7 +20,7 @@ use crate::{
     proto::{Inbox, membership::liveness::Liveness},
 };
 
-/// One run of a push: the node that has begun it, and the end of that node's journal at that moment.
+/// One run of a push: the node that has begun it, and a number that the node uses only once.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
 pub(crate) struct Runner(pub(crate) MessageId);

@@ -8,13 +8,12 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+pub(crate) use crate::proto::pushing::queues::MAGIC;
 use crate::{
     id::{PushKey, TopicName},
     message::{Message, Refusal, refusal::Details},
+    proto::pushing::queues,
 };
-
-/// The first bytes of an envelope. No text begins with them, because they are not UTF-8.
-pub(crate) const MAGIC: &[u8] = b"\xffexosphere\0";
 
 /// The name by which a client refers to the topic of its own user.
 pub(crate) const OWN_USER: &str = "@me";
@@ -221,8 +220,7 @@ impl Envelope {
 
     /// Does the same as [`push_of`](Self::push_of), without reading the message.
     pub(crate) fn topic_of(message: &Message) -> Option<&str> {
-        let [b't' | b'b', rest @ ..] = message.as_bytes().strip_prefix(MAGIC)? else { return None };
-        str::from_utf8(&rest[..rest.iter().position(|&byte| byte == b'\n')?]).ok()
+        queues::topic_of(message)
     }
 
     /// Encodes the envelope as a binary message: `MAGIC`, a letter, and the content. `r` precedes a request as JSON.

@@ -369,13 +369,18 @@ fn a_node_that_catches_up_answers_no_old_request_again() {
     let (question, now) = (PushKey::question(9, 1), nodes.now);
     let request = Message::binary(&b"\xffexosphere\0r{}"[..]);
     assert_eq!(nodes.get(1).push(attachment, &question, &request, now), Push::Accepted);
-    assert!(nodes.get(1).begin_request(session(), now).is_some());
+    assert!(
+        nodes.get(1).begin_push_in(session(), crate::proto::PushQueue::Requests, now).is_some()
+    );
     nodes.get(1).finish_push(session(), &question, now);
     nodes.relink(1, 2);
     for frame in nodes.get(1).poll_transmit(NodeId::from_bits(2), Lane::Journal, usize::MAX, now) {
         let frame = Frame::decode(&frame.to_bytes()).unwrap();
         nodes.get(2).handle_frame(NodeId::from_bits(1), frame, now);
-        assert_eq!(nodes.get(2).begin_request(session(), now), None);
+        assert_eq!(
+            nodes.get(2).begin_push_in(session(), crate::proto::PushQueue::Requests, now),
+            None
+        );
     }
 }
 
