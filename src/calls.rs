@@ -134,7 +134,9 @@ impl Routes {
         #[cfg(any(feature = "grpc", feature = "socketio"))]
         let bound = bound
             .or_else(|| BoundSession::for_user_inbox(&self.directory, session, path, principal));
-        let mailbox = Arc::new(Mailbox::new(bound?, self.directory.clients.clone()));
+        let bound = bound?;
+        let create = if bound.is_channel { Mailbox::of_channel } else { Mailbox::new };
+        let mailbox = Arc::new(create(bound, self.directory.clients.clone()));
         if mailboxes.by_session.len() >= mailboxes.sweep_at {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
             mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();

@@ -41,6 +41,10 @@ use crate::{
 /// How many calls may wait for a handler. At the limit, the node does not read from the client.
 const MAX_WAITING: usize = 64;
 
+/// The same for a session whose path is a channel of an `App`. A client of Socket.IO or gRPC has its other channels on
+/// the same connection, and holds no calls back.
+const MAX_WAITING_IN_CHANNEL: usize = 1_024;
+
 /// How many bytes of messages may wait for a handler. At the limit, the node does not read from the client.
 const MAX_WAITING_BYTES: usize = 1 << 20;
 
@@ -241,6 +245,7 @@ struct Queue<C> {
     /// How many of `calls` take room, and their bytes.
     waiting: usize,
     bytes: usize,
+    max_waiting: usize,
     /// The calls that have begun and not ended.
     running: Vec<Order>,
     /// True while some task begins the calls that are due. Only one does, so that they begin in order.
@@ -262,6 +267,12 @@ type ResultSender = oneshot::Sender<Result<(), CallError>>;
 impl<C: HandlerCall> Mailbox<C> {
     pub(crate) fn new(handler: impl BoundHandler<C> + 'static, tasks: Tasks) -> Self {
         Self { handler: Box::new(handler), tasks, queue: Mutex::default() }
+    }
+
+    /// Creates the mailbox of a session whose path is a channel of an `App`.
+    pub(crate) fn of_channel(handler: impl BoundHandler<C> + 'static, tasks: Tasks) -> Self {
+        let queue = Queue { max_waiting: MAX_WAITING_IN_CHANNEL, ..Queue::default() };
+        Self { handler: Box::new(handler), tasks, queue: Mutex::new(queue) }
     }
 
     /// Queues a call even if there is no room. This is for calls that cannot be refused.
@@ -421,6 +432,7 @@ impl<C> Default for Queue<C> {
             calls: VecDeque::new(),
             bytes: 0,
             waiting: 0,
+            max_waiting: MAX_WAITING,
             running: Vec::new(),
             is_starting: false,
             ended: None,
@@ -452,13 +464,13 @@ impl<C: HandlerCall> Queue<C> {
             return None;
         }
         self.calls.iter().enumerate().position(|(index, queued)| {
-            let earlier = self.calls.range(..index).map(|earlier| &earlier.order);
+            let earlier = self.calls.range(..index).rev().map(|earlier| &earlier.order);
             !self.running.iter().chain(earlier).any(|&other| queued.order.follows(other))
         })
     }
 
     fn has_room(&self) -> bool {
-        self.waiting < MAX_WAITING && self.bytes < MAX_WAITING_BYTES
+        self.waiting < self.max_waiting && self.bytes < MAX_WAITING_BYTES
     }
 }
 

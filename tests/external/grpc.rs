@@ -1,5 +1,6 @@
 //! gRPC clients, built from nothing but the published service definition.
 
+mod apart;
 mod doors;
 mod health;
 mod history;

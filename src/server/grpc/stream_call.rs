@@ -49,8 +49,10 @@ pub(super) struct StreamCall {
     caller: Requester,
     incoming: Streaming<AtmosphereMessage>,
     subscriptions: BTreeMap<String, GrpcSubscription>,
-    /// The client's request that is in progress. Reading from the client pauses meanwhile.
-    running_request: Option<Work>,
+    /// The client's requests that are in progress, by topic.
+    requests: BTreeMap<String, Work>,
+    /// A message that must wait for one of those. Reading from the client pauses meanwhile.
+    next_message: Option<AtmosphereMessage>,
     /// A message for which the session of this topic has no room yet. Reading pauses for it, too.
     blocked_message: Option<(String, Sent)>,
     out: VecDeque<Bytes>,
@@ -91,7 +93,8 @@ impl StreamCall {
             caller,
             incoming,
             subscriptions: BTreeMap::new(),
-            running_request: None,
+            requests: BTreeMap::new(),
+            next_message: None,
             blocked_message: None,
             out: VecDeque::new(),
             phase: Phase::Open,
@@ -129,22 +132,44 @@ impl StreamCall {
     /// more.
     fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         loop {
-            if let Some(request) = &mut self.running_request {
-                let done = ready!(request.as_mut().poll(cx));
-                self.running_request = None;
-                self.finish(done);
-            } else if self.blocked_message.is_some() {
+            self.poll_requests(cx);
+            if self.blocked_message.is_some() {
                 ready!(self.poll_blocked(cx));
             } else {
-                match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
-                    Some(message) => self.handle(message?),
-                    None => return Poll::Ready(Ok(())),
+                let message = match self.next_message.take() {
+                    Some(message) => message,
+                    None => match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
+                        Some(message) => message?,
+                        None => return Poll::Ready(Ok(())),
+                    },
+                };
+                if self.must_wait(&message) {
+                    self.next_message = Some(message);
+                    return Poll::Pending;
                 }
+                self.handle(message);
             }
             if !self.out.is_empty() {
                 return Poll::Pending;
             }
         }
+    }
+
+    fn poll_requests(&mut self, cx: &mut Context<'_>) {
+        for (topic, mut request) in std::mem::take(&mut self.requests) {
+            match request.as_mut().poll(cx) {
+                Poll::Ready(done) => self.finish(done),
+                Poll::Pending => drop(self.requests.insert(topic, request)),
+            }
+        }
+    }
+
+    /// Returns whether a message must wait for a request. That of an `App`'s channel holds up only its own topic.
+    fn must_wait(&self, message: &AtmosphereMessage) -> bool {
+        let is_full = self.subscriptions.len() + self.requests.len() >= MAX_SUBSCRIPTIONS;
+        self.requests.keys().any(|topic| {
+            is_full || *topic == message.topic || !self.dispatcher.is_app_channel(topic)
+        })
     }
 
     /// Handles one message of the client according to its type. Queues an error message if that fails.
@@ -209,12 +234,15 @@ impl StreamCall {
         let history = message.read_history()?;
         let dispatcher = Arc::clone(&self.dispatcher);
         let caller = self.caller.clone();
-        self.running_request = Some(Box::pin(async move {
-            match dispatcher.subscribe(&message, &caller, Intent::Connect).await {
-                Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
-                Err(status) => Done::NotSubscribed(message.topic, status),
-            }
-        }));
+        self.requests.insert(
+            message.topic.clone(),
+            Box::pin(async move {
+                match dispatcher.subscribe(&message, &caller, Intent::Connect).await {
+                    Ok(subscription) => Done::Subscribed(Box::new(subscription), history),
+                    Err(status) => Done::NotSubscribed(message.topic, status),
+                }
+            }),
+        );
         Ok(())
     }
 
@@ -222,14 +250,17 @@ impl StreamCall {
     fn check_reader(&mut self, session: SessionId, topic: String, history: AskedHistory) {
         let dispatcher = Arc::clone(&self.dispatcher);
         let caller = self.caller.clone();
-        self.running_request = Some(Box::pin(async move {
-            let intent = Intent::Further { is_write: false };
-            let admitted = dispatcher.admit_subscriber(session, &caller, &topic, intent).await;
-            match admitted {
-                Ok(_) => Done::MayReadHistory(topic, history),
-                Err(status) => Done::Refused(topic, status),
-            }
-        }));
+        self.requests.insert(
+            topic.clone(),
+            Box::pin(async move {
+                let intent = Intent::Further { is_write: false };
+                let admitted = dispatcher.admit_subscriber(session, &caller, &topic, intent).await;
+                match admitted {
+                    Ok(_) => Done::MayReadHistory(topic, history),
+                    Err(status) => Done::Refused(topic, status),
+                }
+            }),
+        );
     }
 
     fn unsubscribe(&mut self, topic: &str) -> Result<(), Status> {
@@ -252,12 +283,15 @@ impl StreamCall {
         let Sent::Plain(message) = sent else { return Err(dispatcher::key_without_session()) };
         let dispatcher = Arc::clone(&self.dispatcher);
         let caller = self.caller.clone();
-        self.running_request = Some(Box::pin(async move {
-            match dispatcher.post(&topic, &caller, Call::Message(message)).await {
-                Ok(_) => Done::Delivered,
-                Err(status) => Done::Refused(topic, status),
-            }
-        }));
+        self.requests.insert(
+            topic.clone(),
+            Box::pin(async move {
+                match dispatcher.post(&topic, &caller, Call::Message(message)).await {
+                    Ok(_) => Done::Delivered,
+                    Err(status) => Done::Refused(topic, status),
+                }
+            }),
+        );
         Ok(())
     }
 
@@ -346,10 +380,13 @@ impl Stream for StreamCall {
                 }
                 this.phase = Phase::Closing;
             }
-            if this.phase == Phase::Closing
-                && !this.subscriptions.values().any(GrpcSubscription::awaits_outcomes)
-            {
-                this.close();
+            if this.phase == Phase::Closing {
+                this.poll_requests(cx);
+                if this.requests.is_empty()
+                    && !this.subscriptions.values().any(GrpcSubscription::awaits_outcomes)
+                {
+                    this.close();
+                }
             }
             this.poll_heartbeat(cx);
         }

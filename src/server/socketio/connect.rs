@@ -13,10 +13,12 @@ use http::HeaderMap;
 use ring::digest;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use super::{
     channel::Channel,
-    connection::{End, EngineConnection, EngineTransport},
+    connection::{End, EngineConnection, EngineTransport, Work},
     packet,
 };
 use crate::{
@@ -133,11 +135,39 @@ pub(crate) fn path_of(namespace: &str) -> Result<TopicName, InvalidTopicName> {
 }
 
 impl EngineConnection {
-    /// Connects the client to a namespace, and answers it.
-    pub(super) async fn connect(self: Arc<Self>, namespace: String, auth: String) {
-        if self.state.lock().channel_in(&namespace).is_some() {
-            return;
+    /// Begins to connect the client to a namespace. A channel of an `App` does so in a task of its own, so that its guard
+    /// holds up no other. For any other namespace, returns the work.
+    pub(super) fn begin_connect(self: &Arc<Self>, namespace: String, auth: String) -> Option<Work> {
+        let mut state = self.state.lock();
+        if state.channel_in(&namespace).is_some() {
+            return None;
         }
+        if state.channels.len() + state.connecting.len() >= MAX_NAMESPACES {
+            drop(state);
+            self.send(packet::refusal(
+                &namespace,
+                Rejection::new("too many namespaces on one connection"),
+            ));
+            return None;
+        }
+        let work = Box::pin(Arc::clone(self).connect(namespace.clone(), auth));
+        if !self.endpoint.hub.gate().channels.covers(&namespace) {
+            return Some(work);
+        }
+        let connected = CancellationToken::new();
+        state.connecting.push((namespace.clone(), connected.clone()));
+        drop(state);
+        let connection = Arc::clone(self);
+        self.endpoint.tasks.spawn(Span::current(), async move {
+            let _done = connected.drop_guard();
+            connection.endpoint.tasks.until_cancelled(work).await;
+            connection.state.lock().connecting.retain(|(name, _)| *name != namespace);
+        });
+        None
+    }
+
+    /// Connects the client to a namespace, and answers it.
+    async fn connect(self: Arc<Self>, namespace: String, auth: String) {
         match self.try_connect(&namespace, auth).await {
             Ok(()) => {}
             Err(Denied::Elsewhere) => self.end(End::SentAway),
@@ -149,9 +179,6 @@ impl EngineConnection {
     /// channel to this connection.
     async fn try_connect(self: &Arc<Self>, namespace: &str, auth: String) -> Result<(), Denied> {
         let endpoint = &self.endpoint;
-        if self.state.lock().channels.len() >= MAX_NAMESPACES {
-            return Err(Rejection::new("too many namespaces on one connection").into());
-        }
         let recovery_request: RecoveryRequest = serde_json::from_str(&auth)
             .map_err(|_| Rejection::new("`auth` must be a JSON object"))?;
         let permit = self.admit(namespace, &auth, Intent::Connect).await?;

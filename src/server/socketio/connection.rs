@@ -27,6 +27,7 @@ use std::{
 use parking_lot::Mutex;
 use socketioxide_core::packet::{Packet, PacketData};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Endpoint, Settings,
@@ -67,6 +68,8 @@ pub(super) type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(super) struct ConnectionState {
     pub(super) transport: EngineTransport,
     pub(super) channels: Vec<Channel>,
+    /// The channels of an `App` to which the client is connecting. Each token is cancelled when that is done.
+    pub(super) connecting: Vec<(String, CancellationToken)>,
     /// The queue of outgoing Engine.IO packets.
     pub(super) out: VecDeque<EnginePacket>,
     pub(super) heartbeat: Heartbeat,
@@ -168,6 +171,7 @@ impl EngineConnection {
         let state = ConnectionState {
             transport,
             channels: Vec::new(),
+            connecting: Vec::new(),
             out: VecDeque::new(),
             heartbeat: Heartbeat {
                 due: now + ping_interval,
@@ -227,10 +231,23 @@ impl EngineConnection {
     /// that the caller must await before the next packet, if any. An error ends the connection.
     fn handle(self: &Arc<Self>, packet: Packet) -> Result<Option<Work>, End> {
         let namespace = packet.ns.to_string();
+        let connecting =
+            self.state.lock().connecting.iter().find(|(name, _)| *name == namespace).cloned();
+        if let Some((_, connected)) = connecting {
+            let connection = Arc::clone(self);
+            return Ok(Some(Box::pin(async move {
+                connected.cancelled().await;
+                match connection.handle(packet) {
+                    Ok(Some(work)) => work.await,
+                    Ok(None) => {}
+                    Err(why) => connection.end(why),
+                }
+            })));
+        }
         match packet.inner {
             PacketData::Connect(auth) => {
                 let auth = packet::read_object(auth)?;
-                return Ok(Some(Box::pin(Arc::clone(self).connect(namespace, auth))));
+                return Ok(self.begin_connect(namespace, auth));
             }
             PacketData::Disconnect => {
                 if let Some(channel) = self.state.lock().remove(&namespace) {

@@ -295,6 +295,13 @@ impl EngineConnection {
     /// [`Refused`]: the connection is not being upgraded.
     pub(super) async fn upgrade(&self, transport: EngineTransport) -> Result<Parser, Refused> {
         let mut parser = self.parser.lock().await; // Finish earlier POSTs before any WebSocket packet.
+        if transport != EngineTransport::Socket {
+            // Only a connected namespace can move to another node.
+            let connecting = self.state.lock().connecting.clone();
+            for (_, connected) in connecting {
+                connected.cancelled().await;
+            }
+        }
         let mut state = self.state.lock();
         if !matches!(state.transport, EngineTransport::Probed { .. }) {
             return Err(Refused);
