@@ -73,7 +73,7 @@ check_parts() {
 RELEASED=(31edf74 b0ac285 784da0be f88091c8 3fd43d68 c314758e f73b5736)
 
 # The tests of `tests/whole` that take `FIRST` and `SEEDS`.
-WHOLE_RUNS=(absences::nothing channels::rights deploys::ready deploys::stops::each keys:: licensed::a_customer
+WHOLE_RUNS=(absences::nothing apart:: channels::rights deploys::ready deploys::stops::each keys:: licensed::a_customer
     nodes_agree ordinary:: pushes::each silence::nodes_that_start transports::every)
 
 # Runs tests of `tests/proto`.

@@ -351,7 +351,7 @@ whole channels::rights rights 'a consent never ends' calls/permission_cache.rs \
 whole channels::rights once 'a channel resumes at the end' calls/subscriptions.rs \
   's/from = Some\(position\);//'
 whole channels::rights outcome 'a failed push is not reported' calls/pushes.rs \
-  's/self\.report_failure\(key, message, close\);//'
+  's/self\.report_failure\(&push\.key, message, failed\);//'
 whole channels::rights share 'a greedy user does not give way first' proto/log/topics/fair_share.rs \
   's/self\.drop_largest\(people, .*;//'
 whole channels::rights state 'a change is applied across a hole' client/state/follower.rs \
@@ -370,11 +370,17 @@ whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushin
   's/ \|\| !wait\.running\.is_empty\(\)//'
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/session_end.rs \
   's/if !is_elsewhere && self\.is_idle\(session\) \{/if true {/'
-whole pushes:: 'users first' 'requests wait for handlers' calls.rs \
-  's/let kind = if matches!\(call, Call::Request\)/$& \&\& false/'
+whole pushes:: 'users first' 'requests wait for handlers' calls/bound.rs \
+  's/Order::In\(\*queue\)/Order::SESSION/'
+whole apart:: apart 'channels share a queue' proto/pushing/queues.rs \
+  's/Self::Channel\(hash\(topic\)\)/Self::Channel(0)/'
+whole apart:: apart 'any run on another node holds up a channel' proto/core/push_scheduler.rs \
+  's/let must_wait = is_taken/let must_wait = !wait.running.is_empty()/'
+whole apart:: deadline 'a withdrawn call runs' calls/envelopes.rs \
+  's/self\.withdraw_calls\(&request\.withdraw\);//'
 whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' calls/subscriptions.rs \
   's/core\.last_push_before\(id, &question\)/$&.filter(|_| false)/'
-whole pushes:: told 'a failure looks like a refusal' hub/gate/codes.rs \
+whole pushes:: told 'a failure looks like a refusal' proto/sessions/close/call_error.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
 whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \
   's/entry\.age, entry\.keyed_at\(\)/Duration::ZERO, None/'

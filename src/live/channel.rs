@@ -108,8 +108,8 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// The handler may take what a guard takes, and [`Data`](super::Data), [`Granted`](super::Granted),
     /// [`Topic`](crate::Topic) and [`Caller`](super::Caller). An error or a panic fails only this call.
     ///
-    /// A client's calls to one channel run one after the other. A slow handler delays the client's later calls,
-    /// and is cancelled after 25 s.
+    /// A client's calls to one channel run one after the other. Its other channels do not wait for them.
+    /// A handler is cancelled after 25 s.
     pub fn on<A, F, T>(self, name: &'static str, handler: F) -> Self
     where
         A: Arguments<S, CallHandler>,

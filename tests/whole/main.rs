@@ -22,9 +22,10 @@
 #[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod absences;
 mod allocations;
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
+mod apart;
 #[path = "../proto/ceilings.rs"]
 mod ceilings;
-#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod channels;
 mod cluster;
 #[cfg(all(feature = "client", feature = "sim"))]

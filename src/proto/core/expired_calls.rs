@@ -13,7 +13,7 @@ use crate::{
 impl Core {
     /// Makes sure that no further run of a call begins, unless it is inherited.
     pub fn withdraw_call(&mut self, session: SessionId, key: &PushKey, now: Instant) {
-        if key.as_random_question().is_none() {
+        if !key.is_question() {
             return;
         }
         let Some(push) = self.replica.open_push(session, key) else {

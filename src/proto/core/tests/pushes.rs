@@ -1,5 +1,6 @@
 //! Pushes, and the nodes whose handlers receive them.
 
+mod channels;
 mod fences;
 mod moves;
 mod posts;

@@ -15,6 +15,8 @@ import { formCluster, loadReleasedScript, loadScript, startApp, TRANSPORTS } fro
 
 const JOIN = fileURLToPath(new URL("../../../../src/server/script/join.mjs", import.meta.url));
 const ROOM = "/room/upgrade";
+/** Each call has a twin in a second room, whose number is higher by this. */
+const TWIN = 1_000_000;
 const CALL_INTERVAL_MS = 50;
 /** A caller pauses while so many of its calls lack an answer, so that a slow machine builds no backlog. */
 const MAX_OPEN_CALLS = 5;
@@ -54,7 +56,9 @@ await run(300_000, async () => {
   await Promise.all(nodes.map((node) => node.drain()));
   await checkHistories(scripts.current, await startCluster(newProgram), callers);
   const runs = readFileSync(join(home, "runs"), "utf8").trim().split("\n").map((line) => line.split(" "));
-  checkCalls("the handler's runs", runs.map(([by, number]) => ({ by, number: Number(number) })), callers);
+  const numbered = (first) => runs.map(([by, number]) => ({ by, number: Number(number) - first }))
+    .filter(({ number }) => number >= 0 && number < TWIN);
+  for (const first of [0, TWIN]) checkCalls("the handler's runs", numbered(first), callers);
   return { calls };
 });
 
@@ -72,7 +76,8 @@ function openCaller(script, user, transport, nodes) {
   const client = script.connect(nodes.map(({ url }) => `${url}/live?user=${user}`), { transports: [transport], onState() {}, onError: report, onGap: report });
   const room = client.subscribe(ROOM, { onGap: report });
   room.on("counted", (data) => void heard.push(data));
-  return { user, client, room, heard, troubles, sent: 0, answered: 0, isCalling: true };
+  const second = client.subscribe(`${ROOM}-${user}`);
+  return { user, client, room, second, heard, troubles, sent: 0, answered: 0, isCalling: true };
 }
 
 async function keepCalling(caller) {
@@ -86,7 +91,9 @@ async function keepCalling(caller) {
 
 async function call(caller) {
   const number = caller.sent++;
+  const twin = caller.second.call("count", TWIN + number, { timeout: TIMEOUT });
   assert.deepEqual(await caller.room.call("count", number), { by: caller.user, number });
+  await twin;
   caller.answered++;
 }
 
