@@ -85,6 +85,7 @@ impl Core {
             return self.posts.answer(poster, Posted::Stored(Vec::new()), &mut self.peers);
         }
         let Some(attachment) = self.attachment_of(post.session) else {
+            self.accept_last_calls(post.session, &post.pushes, now);
             return self.posts.answer(poster, Posted::Later, &mut self.peers);
         };
         if let Some((series, mark)) = post.confirmed {

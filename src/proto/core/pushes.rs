@@ -13,7 +13,7 @@ use crate::{
     id::{PushKey, SessionId},
     message::Message,
     proto::{
-        CloseReason, Durability, Inbox, Op, PostKey, PushFacts, Recipients, Threshold,
+        CloseReason, Durability, Inbox, Op, PostKey, PushFacts, PushQueue, Recipients, Threshold,
         pushing::pushes::UnacknowledgedPush,
     },
 };
@@ -97,15 +97,7 @@ impl Core {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
             }
-            let skips_numbers = inbox.would_skip_numbers(key);
-            let facts = PushFacts { numbers_by_kind: !self.peers.liveness.has_outdated(), ..facts };
-            #[cfg(feature = "node")]
-            let facts = facts.with_sender(&self.replica, session, message);
-            self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
-            if skips_numbers {
-                // An earlier owner that was away may have acknowledged the pushes in between.
-                self.raise_fence(session, now);
-            }
+            self.commit_acceptance(session, key, message, facts, now);
         } else {
             self.follow_acceptance(session, key, now);
         }
@@ -124,6 +116,56 @@ impl Core {
         }
         self.acknowledge_pushes(now);
         Push::Accepted
+    }
+
+    /// Accepts the calls of a client that has no connection, without acknowledging them. A browser ends the stream of a
+    /// page that it leaves before it sends that page's last post.
+    pub(super) fn accept_last_calls(
+        &mut self,
+        session: SessionId,
+        pushes: &[(PushKey, Message)],
+        now: Instant,
+    ) {
+        let is_closing = self.is_ending(session)
+            || self.replica.deferred_close(session).is_some()
+            || self.is_spared(session);
+        if is_closing || self.leaving || self.is_taking_over(session) || self.lacks_peers() {
+            return;
+        }
+        for (key, message) in pushes {
+            let Some(inbox) = self.replica.inbox(session).filter(|inbox| inbox.has_room()) else {
+                return;
+            };
+            let is_for_channel =
+                matches!(self.scheduling.topics.queue_of(key, message), PushQueue::Channel(_));
+            if !is_for_channel || inbox.has(key, now) {
+                continue;
+            }
+            if !key.is_question() || check_message(message, &Recipients::Everyone).is_err() {
+                return; // Later calls must not overtake it.
+            }
+            self.commit_acceptance(session, key, message, PushFacts::of_key(key), now);
+        }
+    }
+
+    fn commit_acceptance(
+        &mut self,
+        session: SessionId,
+        key: &PushKey,
+        message: &Message,
+        facts: PushFacts,
+        now: Instant,
+    ) {
+        let skips_numbers =
+            self.replica.inbox(session).is_some_and(|inbox| inbox.would_skip_numbers(key));
+        let facts = PushFacts { numbers_by_kind: !self.peers.liveness.has_outdated(), ..facts };
+        #[cfg(feature = "node")]
+        let facts = facts.with_sender(&self.replica, session, message);
+        self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
+        if skips_numbers {
+            // An earlier owner that was away may have acknowledged the pushes in between.
+            self.raise_fence(session, now);
+        }
     }
 
     /// Orders this node's next operations after the one that first accepted a push, perhaps on another node.

@@ -215,7 +215,9 @@ pub(in crate::server) async fn answer_posts(
     }
     // On the owner, this request now stands for the client when guards decide about its pushes.
     let represents_client = needs_write || is_owner && !post.pushes.is_empty();
-    if represents_client && let Some(mailbox) = application.mailbox(&permit, Some(session)) {
+    let mailbox =
+        if represents_client { application.mailbox(&permit, Some(session)) } else { None };
+    if let Some(mailbox) = &mailbox {
         if has_writes
             && refused.is_empty()
             && let Err(close) = mailbox.check_write()
