@@ -141,6 +141,8 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/storage/store.js"),
     include_str!("script/parts/storage/locks.js"),
     include_str!("script/parts/storage.js"),
+    include_str!("script/parts/inbox/confirmer.js"),
+    include_str!("script/parts/listener/queue.js"),
     include_str!("script/parts/common.js"),
     include_str!("script/parts/plug.js"),
     include_str!("script/parts/api.js"),

@@ -85,7 +85,7 @@ export interface CallOptions {
   timeout?: number;
 }
 
-/** Hears one kind of event. Later events wait for a promise that it returns. If it throws, `onError` gets the error. */
+/** Hears one kind of event. Its channel waits for a promise that it returns. If it throws, `onError` gets the error. */
 export type EventListener<Data> = (data: Data, info: EventInfo) => unknown;
 
 /** Listeners by the name of their event. */

@@ -40,6 +40,14 @@ export interface UsedChannel<In = Incoming, Out = Outgoing, FleetingOut = Out> e
   messages: (Info & { message: In })[];
 }
 
+/** How `useChannel` pages back through the channel's history. */
+export interface OlderEvents {
+  /** Puts older events before `events`, 50 by default. The list then has room for `keep` new ones. */
+  older(count?: number): Promise<void>;
+  /** Whether `older` may find more. */
+  hasOlder: boolean;
+}
+
 export interface UseChannelOptions<In = Incoming, Fleeting = In> extends ChannelOptions<In, Fleeting> {
   /** Listeners by the name of their event. They may be other functions in each render. */
   on?: EventListeners<In>;
@@ -66,12 +74,12 @@ export interface UseStateOptions<T = unknown> {
 export function useChannel<In = Incoming, Out = Outgoing>(
   topic: string | null | undefined,
   options?: UseChannelOptions<In>,
-): UsedChannel<In, Out>;
+): UsedChannel<In, Out> & OlderEvents;
 /** Does the same, with a type of their own for fleeting messages. */
 export function useChannel<In, Out, Fleeting>(
   topic: string | null | undefined,
   options?: UseChannelOptions<In, Fleeting>,
-): UsedChannel<In, Out, Fleeting>;
+): UsedChannel<In, Out, Fleeting> & OlderEvents;
 
 /** Returns who is in a channel, or null while that is unknown. */
 export function usePresence(topic: string | null | undefined): Presence | null;
@@ -79,8 +87,8 @@ export function usePresence(topic: string | null | undefined): Presence | null;
 /**
  * Loads a topic's state and follows it while the component is mounted, unless `topic` is null or undefined. `reduce`
  * returns a new state, and may be another function in each render. Hooks of one topic share one copy if their reducers
- * have the same code. That copy has the most `rows` that any of them wants. The functions belong to the topic and the
- * user of their render.
+ * are the same functions. That copy has the most `rows` that any of them wants. The functions belong to the topic and
+ * the user of their render.
  */
 export function useSharedState<Value, Change = unknown>(
   topic: string | null | undefined,

@@ -1,7 +1,7 @@
 // Hooks for React 18 and later. Importing and rendering them connects nothing, so they are safe on a server.
 
 import { createContext, createElement, useCallback, useContext, useEffect, useInsertionEffect, useMemo, useReducer, useRef, useState, useSyncExternalStore } from "react";
-import { connect, ConnectionError } from "./exosphere.mjs";
+import { connect, ConnectionError, TimeoutError } from "./exosphere.mjs";
 
 /**
  * @typedef {object} UserScope One user's time with one provider's settings. All that a hook keeps belongs to one.
@@ -10,9 +10,12 @@ import { connect, ConnectionError } from "./exosphere.mjs";
  * @property {UserScope["client"]} identifiedClient The last client that has learned its user.
  * @property {number} generation How many user scopes came before this one.
  * @property {boolean} isOver
+ * @property {() => boolean} isCleaningUp Returns true while the clean-ups of effects may send, even if it is over.
+ * @property {Set<ReducerGroup>} groups The groups that further hooks may join.
  * @property {Write[]} waiting The pushes of all hooks that wait for the client or for an effect, oldest first.
  *
- * @typedef {{ binding: TopicBinding, send: (channel: any) => any, resolve: (result: any) => void, reject: (why: Error) => void }} Write
+ * @typedef {{ timeout?: number, signal?: AbortSignal }} WriteOptions
+ * @typedef {{ binding: TopicBinding, send: Function, resolve: Function, reject: (why: Error) => void }} Write
  */
 
 /** @type {import("react").Context<{ client: UserScope["client"], scope: UserScope } | undefined>} */
@@ -23,7 +26,11 @@ const USERS = new WeakMap();
 
 const CALLBACKS = ["onMessage", "onGap", "onFleeting", "onError", "onState", "onMove", "onNodes", "onUser", "onQuestion", "onPresence", "onAckSuccess", "onAckFailed", "onEvent", "parameters"];
 
-const FIRST_VIEW = { state: "subscribing", error: null, messages: [], events: [] };
+// How many events `older` loads by default, and how many a node sends in one page at most.
+const OLDER_EVENTS = 50;
+const PAGE_LIMIT = 1000;
+
+const FIRST_VIEW = { state: "subscribing", error: null, messages: [], events: [], hasOlder: false };
 /** @type {import("./exosphere.js").StateView<any>} */
 const LOADING = { state: undefined, confirmed: undefined, version: undefined, status: "loading", error: null, hasOlder: false };
 
@@ -50,7 +57,8 @@ export function ExosphereProvider(props) {
     return () => {
       clearTimeout(timer);
       setMade(null);
-      own?.close();
+      // Later, because the clean-ups of the children follow this one, and may make calls.
+      queueMicrotask(() => own?.close());
     };
   }, [settings, latest, latestUser]);
   useLateOptions(given === undefined ? existing : null, options);
@@ -80,43 +88,50 @@ export function useChannel(topic, options = {}) {
   const { client, scope } = useProvided();
   const { history = 0, keep = options.onMessage === undefined ? Math.max(100, history) : 0 } = options;
   const binding = useMemo(() => new TopicBinding(scope, topic ?? null), [scope, topic]);
-  const reading = useMemo(() => ({ binding, history, view: FIRST_VIEW, bookmark: undefined }), [binding, history]);
-  const latest = useLatest({ ...options, keep, reading });
-  const [shown, setShown] = useState({ reading, view: FIRST_VIEW });
+  const [shown, setShown] = useState(null);
+  const reading = useMemo(() => new Reading(binding, history, setShown), [binding, history]);
+  useInsertionEffect(() => {
+    Object.assign(reading, { keep, isCurrent: true });
+    return () => void (reading.isCurrent = false);
+  }, [reading, keep]);
+  const latest = useLatest({ ...options, reading });
+  const callListener = useListeners(options.on);
   const wantsPresence = options.onPresence !== undefined;
   useEffect(() => {
     if (client === null || reading.binding.topic === null) return undefined;
     // A render for another topic or user ends the callbacks at once. This effect ends later.
     const isCurrent = () => latest.current.reading === reading && !reading.binding.scope.isOver;
-    const show = (/** @type {object} */ change) => setShown({ reading, view: (reading.view = { ...reading.view, ...change }) });
     const channel = reading.binding.subscribe(client, forward(latest, { history: reading.history, after: reading.bookmark }, isCurrent, {
       onMessage: (/** @type {any} */ message, /** @type {object} */ info) => {
-        const { keep: most, onMessage } = latest.current;
-        if (most > 0) show({ messages: inserted(reading.view.messages, { ...info, message }).slice(-most) });
-        return onMessage?.(message, /** @type {any} */ (info));
+        reading.add("messages", { ...info, message });
+        return latest.current.onMessage?.(message, /** @type {any} */ (info));
       },
       onEvent: (/** @type {any} */ event, /** @type {any} */ info) => {
-        const { keep: most, on } = latest.current;
         const { id, order } = info;
         // A fleeting event has no id.
-        if (most > 0 && id !== undefined) show({ events: inserted(reading.view.events, { ...event, id, ...(order && { order }) }).slice(-most) });
-        return callListener(on, event, info);
+        if (id !== undefined) reading.add("events", { ...event, id, ...(order && { order }) });
+        return callListener(event, info);
       },
       onState: (/** @type {any} */ state, error = null) => {
-        show({ state, error });
+        if (state === "subscribed") reading.hasOlder ??= !channel.bookmark().hasAllHistory;
+        reading.show({ state, error });
         latest.current.onState?.(state, error ?? undefined);
       },
     }));
-    if (reading.view.error !== null) show({ state: "subscribing", error: null });
+    if (reading.view.error !== null) reading.show({ state: "subscribing", error: null });
     return () => {
       channel.unsubscribe();
       // `<Activity>` may show the component again.
       reading.bookmark = channel.bookmark();
     };
-  }, [client, reading, latest, wantsPresence]);
+  }, [client, reading, latest, wantsPresence, callListener]);
   // Never show what belongs to the topic or the user before.
-  const { state, error, messages, events } = shown.reading === reading && !hasEnded(scope) ? shown.view : FIRST_VIEW;
-  return /** @type {any} */ ({ state, error, events: useLast(events, keep), messages: useLast(messages, keep), ...binding.calls, ...binding.actions });
+  const view = shown?.reading === reading && !hasEnded(scope) ? shown.view : FIRST_VIEW;
+  const { state, error, messages, events, hasOlder } = view;
+  const most = keep > 0 ? keep + reading.extra : 0;
+  const lists = { events: useLast(events, most), messages: useLast(messages, most) };
+  const paging = { older: reading.older, hasOlder: keep > 0 && (hasOlder || messages.length > most) };
+  return /** @type {any} */ ({ state, error, ...lists, ...paging, ...binding.calls, ...binding.actions });
 }
 
 /** @type {typeof import("./react.js").usePresence} */
@@ -143,36 +158,176 @@ export function useSharedState(topic, reduce, { rows, on, onGap } = {}) {
   const binding = useMemo(() => new TopicBinding(scope, topic ?? null, follow), [scope, topic]);
   const latest = useLatest(binding);
   // A render for another topic may have a function for another type, and other hooks may share this one's copy.
-  const own = useMemo(() => ({ binding, reduce, rows, on, onGap }), [binding]);
-  useInsertionEffect(() => void Object.assign(own, { reduce, rows, on, onGap }));
+  const own = useMemo(() => ({ binding, reduce, rows, onGap, group: null }), [binding]);
+  useInsertionEffect(() => {
+    Object.assign(own, { reduce, rows, onGap });
+    own.group?.offer(reduce);
+  });
+  // A hook whose reducers come to differ from those of its group gets a copy of its own, and keeps it.
+  const [apart, setApart] = useState(null);
+  const isApart = apart === own;
+  const callListener = useListeners(on);
   const names = isTable(reduce) ? JSON.stringify(Object.keys(reduce).sort()) : null;
   const [shown, setShown] = useState({ binding, view: LOADING });
   useEffect(() => {
     if (client === null || binding.topic === null) return undefined;
-    return binding.subscribe(client, {
-      ...forwardReducers(own),
+    const groups = isApart ? new Set() : binding.scope.groups;
+    const group = (own.group = ReducerGroup.join(groups, binding.topic, own.reduce));
+    const { unsubscribe } = binding.subscribe(client, {
+      reduce: group.forwarders(),
+      kind: group,
       rows: own.rows,
-      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => latest.current === binding && !binding.scope.isOver && callListener(own.on, event, info),
+      onEvent: (/** @type {any} */ event, /** @type {object} */ info) => latest.current === binding && !binding.scope.isOver && callListener(event, info),
       onGap: (/** @type {any} */ gap) => latest.current === binding && own.onGap?.(gap),
       onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
-    }).unsubscribe;
-  }, [client, binding, own, latest, names]);
+    });
+    return () => {
+      unsubscribe();
+      group.leave();
+      own.group = null;
+    };
+  }, [client, binding, own, latest, names, isApart, callListener]);
+  useEffect(() => {
+    if (own.group?.has(own.reduce) === false) setApart(own);
+  });
   // The prop `client` may be one of an earlier script.
   useEffect(() => binding.channel?.shared.wantRows?.(rows), [binding, rows]);
   const view = shown.binding === binding && !hasEnded(scope) ? shown.view : LOADING;
   return { ...view, change: names === null ? binding.actions.ask : binding.changeByName, ...binding.calls, ...binding.paging };
 }
 
-/**
- * Returns reducers that call those of the last render, and a `kind` that is equal for equal code.
- * @param {{ reduce: any }} own
- * @returns {{ reduce: any, kind: string }}
- */
-function forwardReducers(own) {
-  if (!isTable(own.reduce)) return { reduce: own.reduce && ((/** @type {any[]} */ ...args) => own.reduce(...args)), kind: String(own.reduce) };
-  const names = Object.keys(own.reduce).sort();
-  const reducers = names.map((name) => [name, (/** @type {any[]} */ ...args) => own.reduce[name](...args)]);
-  return { reduce: Object.fromEntries(reducers), kind: JSON.stringify(names.map((name) => [name, String(own.reduce[name])])) };
+/** What one `useChannel` has read of one topic, as one user. */
+class Reading {
+  view = FIRST_VIEW;
+  bookmark = undefined;
+  keep = 0;
+  /** False once the component is gone, or reads something else. */
+  isCurrent = true;
+  /** How many items the lists may have beyond `keep`, because the page has asked for older ones. */
+  extra = 0;
+  /** @type {boolean | undefined} */
+  hasOlder = undefined;
+  /** @type {string | undefined} The position at which the lists begin, if that is known. */
+  #start = undefined;
+  /** @type {Promise<void> | null} */
+  #loading = null;
+  #setShown;
+
+  /**
+   * @param {TopicBinding} binding
+   * @param {number} history
+   * @param {(shown: object) => void} setShown
+   */
+  constructor(binding, history, setShown) {
+    this.binding = binding;
+    this.history = history;
+    this.#setShown = setShown;
+  }
+
+  /** @type {(count?: unknown) => Promise<void>} It may be the handler of a click. */
+  older = async (count) => {
+    const wanted = typeof count === "number" ? count : OLDER_EVENTS;
+    if (!Number.isInteger(wanted) || wanted < 1) throw new RangeError("`older` needs a whole number, at least 1");
+    if (this.binding.channel === null || this.keep === 0) return;
+    await (this.#loading ??= this.#loadOlder(wanted).finally(() => (this.#loading = null)));
+  };
+
+  /** @param {object} change */
+  show(change) {
+    this.view = { ...this.view, ...change, hasOlder: this.hasOlder ?? false };
+    this.#setShown({ reading: this, view: this.view });
+  }
+
+  /** @type {(name: "events" | "messages", item: any) => void} */
+  add(name, item) {
+    // An older page may have had an item that was still waiting for a listener.
+    if (this.keep === 0 || (this.extra > 0 && this.view[name].some(({ id }) => id === item.id))) return;
+    const list = inserted(this.view[name], item);
+    // A page that is on its way must still join the list.
+    const excess = this.#loading === null ? Math.max(0, list.length - this.keep - this.extra) : 0;
+    if (excess > 0) {
+      this.hasOlder = true;
+      this.#start = undefined;
+    }
+    this.show({ [name]: list.slice(excess) });
+  }
+
+  /** @param {number} count */
+  async #loadOlder(count) {
+    const { scope, topic } = this.binding;
+    // The hook's own listener would skip what it has had, although `keep` may have dropped that.
+    const pager = scope.client.subscribe(topic, /** @type {object} */ ({ lasts: true, onError() {} }));
+    try {
+      let known = this.#start === undefined ? this.view.messages.length : 0;
+      for (let missing = count; missing > 0;) {
+        const page = await pager.history({ limit: Math.min(PAGE_LIMIT, known + missing), before: this.#start });
+        if (!this.isCurrent || hasEnded(scope)) return;
+        const messages = prepended(this.view.messages, page.messages.map((item) => ({ ...item, history: true })));
+        missing -= messages.length - this.view.messages.length;
+        known = Math.max(0, known - page.messages.length);
+        this.hasOlder = page.older === "kept" && page.start !== this.#start;
+        this.#start = page.start;
+        this.extra = messages.length;
+        this.show({ messages, events: prepended(this.view.events, page.events ?? []) });
+        if (!this.hasOlder) return;
+      }
+    } finally {
+      pager.unsubscribe();
+    }
+  }
+}
+
+/** The hooks that share one copy of a state. They have the very same functions: equal code may capture other values. */
+class ReducerGroup {
+  #members = 0;
+  #groups;
+  #topic;
+  #reduce;
+
+  /**
+   * @param {Set<ReducerGroup>} groups
+   * @param {string} topic
+   * @param {any} reduce
+   */
+  constructor(groups, topic, reduce) {
+    this.#groups = groups.add(this);
+    this.#topic = topic;
+    this.#reduce = reduce;
+  }
+
+  /** @type {(groups: Set<ReducerGroup>, topic: string, reduce: any) => ReducerGroup} */
+  static join(groups, topic, reduce) {
+    const known = [...groups].find((group) => group.#topic === topic && group.has(reduce));
+    const group = known ?? new ReducerGroup(groups, topic, reduce);
+    group.#members += 1;
+    return group;
+  }
+
+  leave() {
+    this.#members -= 1;
+    if (this.#members === 0) this.#groups.delete(this);
+  }
+
+  /** @type {(reduce: any) => void} Takes the new reducers of a hook that is alone. No other hook can join it then. */
+  offer(reduce) {
+    if (this.#members > 1 || this.has(reduce)) return;
+    this.#reduce = reduce;
+    this.#groups.delete(this);
+  }
+
+  /** @type {(reduce: any) => boolean} */
+  has(reduce) {
+    const own = this.#reduce;
+    if (!isTable(own) || !isTable(reduce)) return (own ?? null) === (reduce ?? null);
+    return Object.keys({ ...own, ...reduce }).every((name) => own[name] === reduce[name]);
+  }
+
+  /** @returns {any} Reducers that call the group's latest ones. */
+  forwarders() {
+    if (!isTable(this.#reduce)) return this.#reduce && ((/** @type {any[]} */ ...args) => this.#reduce(...args));
+    const forwarder = (/** @type {string} */ name) => (/** @type {any[]} */ ...args) => this.#reduce[name](...args);
+    return Object.fromEntries(Object.keys(this.#reduce).map((name) => [name, forwarder(name)]));
+  }
 }
 
 /** @type {(reduce: unknown) => boolean} */
@@ -180,10 +335,28 @@ function isTable(reduce) {
   return typeof reduce === "object" && reduce !== null;
 }
 
-/** @type {(listeners: any, event: { name: string, data: any }, info: object) => unknown} Calls a listener of the option `on`. */
-function callListener(listeners, { name, data }, info) {
-  // Otherwise an event named "toString" would have a listener.
-  return Object.keys(listeners ?? {}).includes(name) ? listeners[name]?.(data, info) : undefined;
+/**
+ * Returns a function that calls a listener of the option `on`. A render without that listener ends the wait for it.
+ * @type {(on: any) => (event: { name: string, data: any }, info: { id?: string }) => unknown}
+ */
+function useListeners(on) {
+  const latest = useLatest(on);
+  const awaited = useRef(null);
+  useEffect(() => {
+    if (awaited.current !== null && !on?.[awaited.current.name]) awaited.current.resolve();
+  });
+  return useCallback(({ name, data }, info) => {
+    // Otherwise an event named "toString" would have a listener.
+    const result = Object.keys(latest.current ?? {}).includes(name) ? latest.current[name]?.(data, info) : undefined;
+    if (typeof result?.then !== "function" || info.id === undefined) return result;
+    return Promise.race([result, new Promise((resolve) => (awaited.current = { name, resolve }))]);
+  }, [latest]);
+}
+
+/** @type {(list: any[], page: any[]) => any[]} Returns the list with those items of a page that come before it. */
+function prepended(list, page) {
+  const known = new Set(list.map(({ id }) => id));
+  return [...page.filter(({ id, order }) => !known.has(id) && !(order > list[0]?.order)), ...list];
 }
 
 /** @type {(list: any[], item: { order?: string, [field: string]: unknown }) => any[]} Returns the list with an item in its place. One without a sort key comes last. */
@@ -224,16 +397,20 @@ class TopicBinding {
     };
     // These two are `async`, so that the console shows a rejection that nobody handles.
     /** @type {(name: string, data?: any, options?: object) => Promise<any>} */
-    const call = async (name, data, options) => this.#write((channel) => channel.call(name, data, options));
+    const call = async (name, data, options) => this.#write((channel, left) => channel.call(name, data, left), options);
     /** @type {typeof call} */
-    this.changeByName = async (name, data, options) => this.#write(({ shared }) => shared.changeByName(name, data, options));
+    this.changeByName = async (name, data, options) => {
+      return this.#write(({ shared }, left) => shared.changeByName(name, data, left), options);
+    };
     this.calls = {
       call,
       callFleeting: (/** @type {string} */ name, /** @type {any} */ data) => this.channel?.callFleeting(name, data) ?? false,
     };
     this.actions = {
       push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),
-      ask: (/** @type {any} */ message, /** @type {any} */ options) => this.#write((channel) => channel.ask(message, options)),
+      ask: (/** @type {any} */ message, /** @type {any} */ options) => {
+        return this.#write((channel, left) => channel.ask(message, left), options);
+      },
       pushFleeting: (/** @type {any} */ message) => this.channel?.pushFleeting(message) ?? false,
     };
   }
@@ -247,22 +424,61 @@ class TopicBinding {
   }
 
   get channel() {
-    return !this.scope.isOver && this.#last !== null && this.#last.client === this.scope.client ? this.#last.channel : null;
+    const { client, isOver, isCleaningUp } = this.scope;
+    return (!isOver || isCleaningUp()) && this.#last?.client === client ? this.#last.channel : null;
   }
 
-  /** @type {(send: (channel: any) => Promise<any>) => Promise<any>} */
-  #write(send) {
+  /** @type {(send: (channel: any, options?: WriteOptions) => Promise<any>, options?: WriteOptions) => Promise<any>} */
+  #write(send, options) {
     const { scope, channel } = this;
-    if (channel !== null && scope.waiting.length === 0) return send(channel);
+    if (channel !== null && scope.waiting.length === 0) return send(channel, options);
     const written = new Promise((resolve, reject) => {
       if (this.topic === null) reject(new ConnectionError("the channel has no topic"));
-      else scope.waiting.push({ binding: this, send, resolve, reject });
+      else addWaiting(scope, { binding: this, send, resolve, reject }, options);
     });
     written.catch(() => {});
     // Later, because the component's own effect may be about to run.
     setTimeout(() => flush(scope));
     return written;
   }
+}
+
+/**
+ * Lets a push wait for its channel. Its timeout and its signal count from now on.
+ * @type {(scope: UserScope, write: Write, options?: WriteOptions) => void}
+ */
+function addWaiting({ waiting }, { binding, send, resolve, reject }, options) {
+  const { timeout, signal } = options ?? {};
+  const since = performance.now();
+  const giveUp = (/** @type {Error} */ why) => {
+    waiting.splice(waiting.indexOf(write), 1);
+    write.reject(why);
+  };
+  const abort = () => giveUp(signal.reason ?? new DOMException("the call was aborted", "AbortError"));
+  const expire = () => giveUp(new TimeoutError(`no answer came within ${timeout} ms`));
+  // `setTimeout` fires at once for a longer delay.
+  const timer = typeof timeout === "number" && timeout < 2 ** 31 ? setTimeout(expire, timeout) : undefined;
+  const stop = () => {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
+  };
+  /** @type {Write} */
+  const write = {
+    binding,
+    resolve,
+    send: (/** @type {any} */ channel) => {
+      stop();
+      const left = Math.max(1, Math.round(timeout - (performance.now() - since)));
+      return send(channel, timer === undefined ? options : { ...options, timeout: left });
+    },
+    reject: (why) => {
+      stop();
+      reject(why);
+    },
+  };
+  signal?.addEventListener("abort", abort);
+  waiting.push(write);
+  if (signal?.aborted) abort();
 }
 
 /**
@@ -323,7 +539,8 @@ function isClientFor(client, user) {
 function useUserScope(client, source, user) {
   const [counter] = useState(() => new ScopeCounter());
   const generation = useSyncExternalStore(counter.subscribe, counter.read, counter.read);
-  const scope = useMemo(() => ({ generation, client: null, user: null, identifiedClient: null, isOver: false, waiting: [] }), [source, user, generation]);
+  const scope = useMemo(() => newScope(generation), [source, user, generation]);
+  const latestUser = useLatest(user);
   // Neither StrictMode nor `<Activity>` ends these effects, and they run before all others.
   useInsertionEffect(() => void (scope.client = client), [scope, client]);
   useInsertionEffect(() => {
@@ -333,7 +550,15 @@ function useUserScope(client, source, user) {
   }, [scope]);
   useEffect(() => {
     if (client === null) return undefined;
-    const change = () => scope.isOver || (end(scope), counter.changed());
+    let maySend = true;
+    const isSameUser = () => latestUser.current === user && isClientFor(client, user) && client.user === scope.user;
+    scope.isCleaningUp = () => maySend && isSameUser();
+    const change = () => {
+      maySend = false;
+      if (scope.isOver) return;
+      end(scope);
+      counter.changed();
+    };
     // The first hello of a new client calls no `onUser`.
     const compare = () => {
       if (client.user === null) return;
@@ -344,9 +569,19 @@ function useUserScope(client, source, user) {
     const stops = [client.on("user", change), client.on("state", compare)];
     compare();
     flush(scope);
-    return () => stops.forEach((stop) => stop());
+    return () => {
+      stops.forEach((stop) => stop());
+      // The clean-ups of the children follow this one.
+      queueMicrotask(() => (maySend = false));
+    };
   }, [scope, client]);
   return scope;
+}
+
+/** @type {(generation: number) => UserScope} */
+function newScope(generation) {
+  const nobody = { client: null, user: null, identifiedClient: null };
+  return { ...nobody, generation, isOver: false, isCleaningUp: () => false, groups: new Set(), waiting: [] };
 }
 
 /** Counts user scopes. It is an external store, because React may put off a change of state behind a render for the next user. */

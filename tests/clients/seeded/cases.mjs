@@ -11,8 +11,10 @@ import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
 import { DISPLAY_CASES } from "./display-cases.mjs";
 import { FINDING_A_NODE } from "./finding-cases.mjs";
+import { HOOK_CASES } from "./hook-cases.mjs";
 import { Line } from "./line.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
+import { LISTENER_CASES } from "./listener-cases.mjs";
 import { SAVING } from "./saving-cases.mjs";
 import { STALL_CASES } from "./stall-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
@@ -21,6 +23,7 @@ const { named } = readArguments("seeded/cases.mjs [--only WORDS] [--script FOLDE
 
 const CASES = {
   ...SAVING,
+  ...HOOK_CASES,
   ...LIST_CASES,
   ...CALL_CASES,
   ...STALL_CASES,
@@ -129,7 +132,7 @@ const CASES = {
   async "hooks of one topic share one copy, also offline"(world) {
     let views;
     const page = world.mount(({ useSharedState }, { hooks }) => {
-      views = [0, 1, 2].map((at) => useSharedState(at < hooks ? BOARD : null, (rows, change, info) => reduce(rows, change, info)));
+      views = [0, 1, 2].map((at) => useSharedState(at < hooks ? BOARD : null, reduce));
     });
     await page.render({ hooks: 2 });
     world.line.set("down");
@@ -364,7 +367,7 @@ const CASES = {
     assert.deepEqual([channel.state, page.errors[1]], ["subscribed", "/project/a: no answer came within 30000 ms; trying again"]);
     world.cluster.publish("/project/a", "m");
     await world.clock.pass(61_000);
-    assert.match(page.errors.at(-1), /onMessage has held up/);
+    assert.match(page.errors.at(-1), /has held up the channel .project.a/);
   },
 
   async "a slow guard and a slow line end nothing"(world) {
@@ -460,9 +463,9 @@ const CASES = {
   },
 };
 
-for (const [name, check] of Object.entries({ ...ON_EACH_TRANSPORT, ...FINDING_A_NODE })) {
+for (const [name, check] of Object.entries({ ...ON_EACH_TRANSPORT, ...FINDING_A_NODE, ...LISTENER_CASES })) {
   for (const transport of ["websocket", "sse", "long-polling"]) {
-    CASES[`${name}, by ${transport}`] = (world) => check({ ...world, open: (options) => world.open({ transports: [transport], ...options }) });
+    CASES[`${name}, by ${transport}`] = (world) => check({ ...world, open: (options, tab) => world.open({ transports: [transport], ...options }, tab) });
   }
 }
 

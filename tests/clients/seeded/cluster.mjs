@@ -25,6 +25,9 @@ export class Cluster {
   stored = { level: "local", nodes: 1 };
   /** Whether the node's peers are silent, so that it acknowledges no new push. */
   isUnreplicated = false;
+  /** Whether the node knows partial confirmations. */
+  pausesTopics = true;
+  onConfirmed = (_frame) => {};
   /** Whether `hello` says that a cookie binds the session. */
   bindsSessions = false;
   /** The session of each push that the guard has refused, by its text. */
@@ -318,8 +321,9 @@ export class Cluster {
   }
 
   #write(session, isDue = false) {
-    const { link, frames, request } = session;
+    const { link, request } = session;
     if (link === null) return;
+    const frames = session.frames.filter(({ topic }) => !link.paused?.includes(topic));
     for (const frame of frames.filter((frame) => !link.sent.has(frame))) {
       link.sent.add(frame);
       link.write(typeof frame === "function" ? frame() : frame);
@@ -329,18 +333,29 @@ export class Cluster {
       link.patience ??= this.#clock.after(6000, () => ((link.patience = null), link.isCurrent() && this.#write(session, true)));
       return;
     }
-    link.marked = new Set(frames);
+    link.marked = link.lastMarked = new Set(session.frames.filter((frame) => link.sent.has(frame)));
     link.write({ mark: ++link.marks, position: `p${this.#count + 1}` });
+  }
+
+  /** Confirms a mark, or all up to the message `had`. The topics of `except` stay unconfirmed, and are paused. */
+  #confirm(session, { confirm, had, mark = confirm, except = undefined }, link) {
+    if (except !== undefined && !this.pausesTopics) return;
+    link.paused = except;
+    const hasAll = had !== undefined && had === session.frames.at(-1)?.id;
+    if (hasAll || (mark > 0 && mark === link.marks)) {
+      const covered = hasAll ? link.sent : link.lastMarked;
+      const isConfirmed = (frame) => covered.has(frame) && !except?.includes(frame.topic);
+      session.frames.filter(isConfirmed).forEach(this.onConfirmed);
+      session.frames = session.frames.filter((frame) => !isConfirmed(frame));
+      link.marked = null;
+    }
+    this.#write(session);
   }
 
   /** Handles a frame of a client. Returns the acknowledgements. */
   #receive(session, frame, link) {
-    if (link && frame.had !== undefined && frame.had === session.frames.at(-1)?.id) [session.frames, link.marked] = [[], null];
     if (frame.confirm !== undefined) {
-      if (link?.marks !== frame.confirm || link.marked === null) return [];
-      session.frames = session.frames.filter((sent) => !link.marked.has(sent));
-      link.marked = null;
-      this.#write(session);
+      if (link) this.#confirm(session, frame, link);
       return [];
     }
     if (frame.fleeting) return this.#passOn(session, frame);

@@ -113,7 +113,7 @@ export class Tab {
   #newReader(topic, history) {
     const story = this.#story;
     const reader = { id: story.readers.length, tab: this, topic, history, isRemoved: false, isHidden: false, greets: false, turns: [], options: undefined };
-    const slowMs = story.dice.chance(0.15) ? 300 : 0;
+    const slowMs = story.dice.pick([0, 0, 0, 0, 20, 300, 1500]);
     reader.turns.push(newTurn(this.greeted));
     reader.options = {
       history,

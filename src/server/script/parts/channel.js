@@ -65,6 +65,7 @@ export class Channel {
   #wake = () => {};
   #channels;
   #outbox;
+  #inbox;
   /** @type {import("../exosphere.js").Presence | null} */
   presence = null;
   /** @type {string[] | undefined} The principals whose presence the application watches. Undefined means everybody. */
@@ -81,6 +82,7 @@ export class Channel {
     this.name = name;
     this.#channels = channels;
     this.#outbox = postman.outbox;
+    this.#inbox = postman.inbox;
     this.guardFailures = new GuardFailures(() => postman.connectionId, (refusal) => this.#handleStall(refusal));
   }
 
@@ -129,6 +131,7 @@ export class Channel {
     if (offset !== null && this.#segment.position === null && this.#requestedSession === null) this.#segment = newSegment(offset);
     const missed = offset === null ? null : this.#framesSince(offset);
     listener.offset = null;
+    listener.stopDraining();
     listener.phase = missed === null ? "new" : "behind";
     this.#listeners.add(listener);
     // The pause defers delivery, because `subscribe` has not returned the channel yet.
@@ -164,16 +167,15 @@ export class Channel {
   }
 
   /**
-   * Hands a message or a gap to the listeners. All later ones wait for the promise, if this returns one.
+   * Hands a message or a gap to the listeners. The channel's later ones wait for the promise, if this returns one.
    * @param {any} frame
    * @param {Segment} segment The channel's run when the frame came.
    * @returns {Promise<unknown> | undefined}
    */
   handle(frame, segment) {
     const { own } = this.#channels;
-    const isOver = segment !== this.#segment || this.isLeaving;
-    if (!this.#matchesTopic(frame) || (isOver && segment.isJoined)) return own.handle(frame, own.segment);
-    if (isOver) return undefined;
+    if (this.#isForPath({ frame, segment })) return void this.#inbox.forward(own, [frame]);
+    if (this.#isOver(segment)) return undefined;
     if (this.#state === "dormant") return new Promise((resolve) => (this.#wake = () => resolve(undefined))).then(() => this.handle(frame, segment));
     const { listeners } = this;
     const limit = segment.position === null || listeners.some(({ phase }) => phase === "new") ? HELD_LIMIT : segment.hasPausedListener ? PAUSED_LIMIT : 0;
@@ -183,6 +185,16 @@ export class Channel {
     const finish = () => void (frame.gap === undefined && segment.last.tryAdvance({ id: frame.id, topic: this.name ?? frame.topic }));
     const waits = listeners.map((listener) => this.#listeners.has(listener) && listener.phase !== "new" && listener.enqueue(frame));
     return waits.some(Boolean) ? Promise.all(waits).then(finish) : finish();
+  }
+
+  /**
+   * Hands over all frames that have reached the page, so that these listeners get them before their end.
+   * @param {Listener[]} ending
+   */
+  drain(ending = this.listeners) {
+    if (ending.length === 0 || this.#inbox.isPaused) return;
+    for (const { frame, segment } of this.#inbox.take(this, () => true)) this.handle(frame, segment);
+    for (const listener of ending) listener.drain();
   }
 
   /** @param {import("../exosphere.js").Presence} presence */
@@ -239,6 +251,7 @@ export class Channel {
     }
     const isRefused = error !== undefined && !again;
     if (segment.position === null && (isRefused || position !== undefined)) this.#forwardToPath(isRefused || this.#listeners.size === 0);
+    this.#forwardWaiting();
     // A refused channel has no presence of its own. The page may have subscribed to the client's path by mistake.
     if (segment.position === null && isRefused && joined && this.presence !== null) this.#channels.own.handlePresence(this.presence);
     if (isRefused) return void this.end(readRefusal(error, outcome));
@@ -286,8 +299,10 @@ export class Channel {
    * @param {Listener[]} ending
    */
   end(why, ending = this.listeners) {
+    if (why instanceof Refusal) this.drain(ending);
     for (const listener of ending) {
-      this.#tryDetach(listener);
+      // One of the last events may have made the page unsubscribe.
+      if (!this.#tryDetach(listener)) continue;
       listener.phase = "ended";
       listener.why = why;
     }
@@ -297,7 +312,7 @@ export class Channel {
     this.#entries = [];
     if (this.#listeners.size === 0) this.leave(why);
     else this.flush(why);
-    for (const listener of ending) if (listener.phase === "ended") listener.end(why);
+    for (const listener of ending) listener.afterDraining(() => listener.end(why));
   }
 
   /** @param {Error} [why] The error with which waiting pushes are rejected. Without it, they are sent. */
@@ -308,6 +323,7 @@ export class Channel {
     this.guardFailures.end();
     this.#restart();
     this.flush(why);
+    this.#forwardWaiting();
     this.#wake();
   }
 
@@ -439,7 +455,23 @@ export class Channel {
   #forwardToPath(isOver) {
     const { own } = this.#channels;
     const isForPath = (/** @type {any} */ frame) => (isOver && this.#lastOutcome.joined) || !this.#matchesTopic(frame);
-    for (const frame of this.#segment.log.filter(isForPath)) own.handle(frame, own.segment);
+    this.#inbox.forward(own, this.#segment.log.filter(isForPath));
+  }
+
+  /** Gives the path the waiting frames that have turned out to be its own, before later ones can overtake them. */
+  #forwardWaiting() {
+    const arrivals = this.#inbox.take(this, (arrival) => this.#isForPath(arrival));
+    this.#inbox.forward(this.#channels.own, arrivals.map(({ frame }) => frame));
+  }
+
+  /** @type {(arrival: import("./inbox.js").Arrival) => boolean} */
+  #isForPath({ frame, segment }) {
+    return !this.#matchesTopic(frame) || (this.#isOver(segment) && segment.isJoined);
+  }
+
+  /** @type {(segment: Segment) => boolean} */
+  #isOver(segment) {
+    return segment !== this.#segment || this.isLeaving;
   }
 
   /** @type {(from: string, to: string) => void} */

@@ -192,6 +192,11 @@ export class Channels {
     for (const channel of [...this.#all.values()]) channel.resubscribeEnded();
   }
 
+  /** Hands the frames that have reached the page to the listeners, before the client ends. */
+  drain() {
+    for (const channel of [...this.#all.values(), this.own]) channel.drain();
+  }
+
   /** Forgets all data of the previous user. */
   reset() {
     for (const channel of [this.own, ...this.#all.values()]) channel.reset();

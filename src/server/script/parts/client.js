@@ -112,6 +112,7 @@ export class Client {
       onCluster: (cluster) => this.#dialer.nodes.learn(this.#dialer.url, cluster),
       onAckOverdue: (since) => now() - since >= (this.#phase.connection?.expectedPostMs ?? 0) && this.#liveness.handleLatePush(since),
       onCredentialStale: () => this.#phase.name === "open" && this.#reconnect(),
+      onRepeatNeeded: () => this.#phase.name === "open" && this.#reconnect(),
     };
     this.#start();
   }
@@ -374,7 +375,6 @@ export class Client {
       this.#postman.fail(error);
       if (connection === this.#phase.connection) this.#abandon({});
     }
-    if (this.#postman.inbox.isFull && connection === this.#phase.connection) this.#abandon({ code: 1013 });
   }
 
   /** @type {(hello: any) => boolean} Accepts a hello, or ends the node's session and fails the attempt. */
@@ -506,7 +506,11 @@ export class Client {
     const { url, isUnverified } = dialer;
     if (FINAL_CLOSE_CODES.includes(code) && !isUnverified) {
       const why = new ConnectionError(reason || loss.why, { code, status: code === 4403 ? 403 : undefined });
-      this.#end("ended", why);
+      const last = this.#phase;
+      const drained = postman.drain();
+      // A listener may have closed or renewed the client.
+      if (this.#phase !== last) return;
+      this.#end("ended", why, drained);
       if (postman.callbacks("onState").length === 0) postman.fail(why);
       return;
     }
@@ -544,13 +548,12 @@ export class Client {
     }
   }
 
-  /** @type {(ms: number) => Phase} Dials again after `ms`, or later while the inbox is full. */
+  /** @type {(ms: number) => Phase} Dials again after `ms`. */
   #wait(ms) {
     const phase = this.#enter("waiting");
-    const { inbox } = this.#postman;
     // A hidden page waits a second for the shortest timer.
-    if (globalThis.document?.hidden && ms <= SHORT_WAIT_MS && !inbox.isFull) queueMicrotask(() => this.#phase === phase && this.#prepare());
-    else phase.after(ms, () => (inbox.isFull ? this.#wait(100) : this.#prepare()));
+    if (globalThis.document?.hidden && ms <= SHORT_WAIT_MS) queueMicrotask(() => this.#phase === phase && this.#prepare());
+    else phase.after(ms, () => this.#prepare());
     return phase;
   }
 
@@ -576,8 +579,8 @@ export class Client {
     if (this.#phase.connection?.sendHeartbeat !== undefined) this.#postman.confirmNow();
   }
 
-  /** @type {(name: "ended" | "closed", why: Error) => void} */
-  #end(name, why) {
+  /** @type {(name: "ended" | "closed", why: Error, drained?: Promise<unknown>) => void} */
+  #end(name, why, drained) {
     this.#confirm();
     this.#phase.connection?.close(1000);
     const phase = this.#enter(name);
@@ -586,8 +589,10 @@ export class Client {
     this.#renewal.finish();
     this.#outage.error = why;
     this.#persistence.release();
-    this.#postman.close(why);
-    if (this.#phase === phase) this.#setState("closed", why);
+    this.#postman.close(why, drained !== undefined);
+    const report = () => this.#phase === phase && this.#setState("closed", why);
+    if (drained === undefined) report();
+    else drained.then(report);
   }
 
   /** @type {(state: import("../exosphere.js").State, why?: Error) => void} */

@@ -13,8 +13,9 @@ import { parseOrText } from "./common.js";
 
 /** The listeners that `on` has added to one channel or shared state. */
 export class EventListeners {
-  /** @type {Set<{ name: string, listener: Function }>} */
+  /** @type {Set<{ name: string, listener: Function, wait: RemovableWait }>} */
   #all = new Set();
+  #onEventWait = new RemovableWait();
   #options;
 
   /** @param {{ onEvent?: (event: NamedEvent, info: object) => unknown }} options Hooks and shared states receive all events through `onEvent`. */
@@ -30,27 +31,59 @@ export class EventListeners {
   add(name, listener) {
     checkName(name);
     if (typeof listener !== "function") throw new TypeError(`the listener of "${name}" is not a function`);
-    const entry = { name, listener };
+    const entry = { name, listener, wait: new RemovableWait() };
     this.#all.add(entry);
-    return () => void this.#all.delete(entry);
+    return () => {
+      this.#all.delete(entry);
+      entry.wait.remove();
+    };
   }
 
   clear() {
+    for (const { wait } of this.#all) wait.remove();
+    this.#onEventWait.remove();
     this.#all.clear();
     this.#options = {};
   }
 
   /**
    * Calls the listeners of an event. Returns a promise if a listener does.
-   * @type {(event: NamedEvent, info: object, fail: ErrorReporter) => Promise<unknown> | undefined}
+   * @type {(event: NamedEvent, info: { id?: string }, fail: ErrorReporter) => Promise<unknown> | undefined}
    */
   emit(event, info, fail) {
     const { name, data, version } = event;
     const fullInfo = version === undefined ? info : { ...info, version };
     const entries = [...this.#all].filter((entry) => entry.name === name);
+    /** @type {(wait: RemovableWait, result: unknown) => unknown} Nothing waits for a fleeting event. */
+    const follow = (wait, result) => (info.id === undefined ? result : wait.follow(result, fail));
+    const onEvent = () => follow(this.#onEventWait, this.#options.onEvent?.(event, fullInfo));
     // A listener may remove a later one.
-    const listeners = entries.map((entry) => () => this.#all.has(entry) && entry.listener(data, fullInfo));
-    return callEach([() => this.#options.onEvent?.(event, fullInfo), ...listeners], [], fail);
+    const named = entries.map(({ listener, wait }) => () => wait.isRemoved || follow(wait, listener(data, fullInfo)));
+    return callEach([onEvent, ...named], [], fail);
+  }
+}
+
+/** The wait for the latest promise of one callback. It ends when the callback is removed. */
+export class RemovableWait {
+  isRemoved = false;
+  #release = () => {};
+
+  /**
+   * Returns a promise if the callback's result is one. `failLate` gets a rejection that comes after the removal.
+   * @type {(result: any, failLate: ErrorReporter) => Promise<unknown> | undefined}
+   */
+  follow(result, failLate) {
+    if (typeof result?.then !== "function") return undefined;
+    return new Promise((resolve, reject) => {
+      result.then(resolve, (/** @type {any} */ error) => (this.isRemoved ? failLate(error) : reject(error)));
+      this.#release = () => resolve(undefined);
+      if (this.isRemoved) this.#release();
+    });
+  }
+
+  remove() {
+    this.isRemoved = true;
+    this.#release();
   }
 }
 

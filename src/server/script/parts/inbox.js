@@ -1,10 +1,12 @@
-// Incoming messages: the queue for the application, and duplicate detection.
+// Incoming messages: a queue for each channel, and duplicate detection.
 
 import { setRecent } from "./common.js";
+import { EXCEPT_LIMIT } from "./inbox/confirmer.js";
 
-// How many messages may wait for the application. At the limit the client disconnects until the
-// application has received them: the node sends again what was not confirmed.
-const INBOX_LIMIT = 10_000;
+// How many frames, and how many characters, may wait for one channel. At the limit, the channel drops what else the
+// connection brings, and does not confirm it. Once it has caught up, a new connection brings that again.
+const LANE_LIMIT = 10_000;
+const LANE_LENGTH_LIMIT = 1 << 24;
 // How many pairs of a topic and an origin are remembered, and how many causes.
 const ORIGINS_LIMIT = 4096;
 const CAUSES_LIMIT = 16384;
@@ -13,42 +15,80 @@ const CAUSES_KEPT = 64;
 // Two messages with one key are the same only if they were published within this time. Then the key may be used again.
 const DUPLICATE_WINDOW_MS = 595_000;
 
-/** Queues incoming items, in order, until the application has received them. */
+/**
+ * @typedef {import("./channel.js").Channel} Recipient
+ * @typedef {{ frame: any, segment: import("./channel.js").Segment }} Arrival A frame, and its channel's segment then.
+ */
+
+/** Queues messages and gaps until the application has had them. No channel waits for another. */
 export class Inbox {
-  /** @type {{ item: any, key: string | undefined }[]} */
-  #items = [];
-  /** The keys of the items. Each new connection repeats the messages that wait here. */
-  #keys = new Set();
-  #handle;
-  #onIdle;
-  #isBusy = false;
+  /** @type {Map<Recipient, Lane>} The channels that are behind. */
+  #lanes = new Map();
+  #onProgress;
   isPaused = false;
 
-  /**
-   * @param {(item: any) => Promise<unknown> | undefined} handle If it returns a promise, the next item waits for that.
-   * @param {() => void} onIdle Called when the queue has become empty, or has to wait.
-   */
-  constructor(handle, onIdle) {
-    this.#handle = handle;
-    this.#onIdle = onIdle;
+  /** @param {() => void} onProgress Called when a channel has caught up, or has to wait. */
+  constructor(onProgress) {
+    this.#onProgress = onProgress;
   }
 
-  /** A paused inbox is never full, because only a connection ends the pause. */
-  get isFull() {
-    return this.#items.length >= INBOX_LIMIT && !this.isPaused;
-  }
-
-  /** True if the application has all items. */
+  /** True if the application has had all frames. */
   get isIdle() {
-    return this.#items.length === 0 && !this.#isBusy;
+    return this.#lanes.size === 0;
   }
 
-  /** @type {(item: any, key?: string) => void} */
-  put(item, key) {
-    if (key !== undefined && this.#keys.has(key)) return;
-    this.#keys.add(key);
-    this.#items.push({ item, key });
-    if (!this.#isBusy) this.#deliverQueued();
+  /** True if a channel has room again for the frames that it has dropped. */
+  get needsRepeat() {
+    return [...this.#lanes.values()].some((lane) => lane.hasDropped && lane.size === 0);
+  }
+
+  /** The topics of the channels that have not had all frames before the last mark. */
+  get owedTopics() {
+    return [...this.#lanes.values()].flatMap(({ owed, topics }) => (owed > 0 ? [...topics] : []));
+  }
+
+  /** @type {(channel: Recipient) => boolean} */
+  isOwed(channel) {
+    return this.#lanes.get(channel)?.owed > 0;
+  }
+
+  /** @type {(channel: Recipient) => boolean} */
+  hasDropped(channel) {
+    return this.#lanes.get(channel)?.hasDropped ?? false;
+  }
+
+  /** @type {(channel: Recipient, frame: any) => void} */
+  put(channel, frame) {
+    const lane = this.#laneOf(channel);
+    lane.offer({ frame, segment: channel.segment });
+    this.#deliverQueued(channel, lane);
+  }
+
+  /** @type {(channel: Recipient, frames: any[]) => void} Queues frames that came for another channel at first. */
+  forward(channel, frames) {
+    if (frames.length === 0) return;
+    const lane = this.#laneOf(channel);
+    for (const frame of frames) lane.offer({ frame, segment: channel.segment });
+    // They may have come before the mark.
+    lane.handleMark();
+    this.#deliverQueued(channel, lane);
+  }
+
+  /** @type {(channel: Recipient, isWanted: (arrival: Arrival) => boolean) => Arrival[]} Removes waiting frames. */
+  take(channel, isWanted) {
+    return this.#lanes.get(channel)?.take(isWanted) ?? [];
+  }
+
+  handleMark() {
+    for (const lane of this.#lanes.values()) lane.handleMark();
+  }
+
+  /** Handles the end of a connection. The next one repeats all that was not confirmed. */
+  handleLoss() {
+    for (const [channel, lane] of this.#lanes) {
+      lane.hasDropped = false;
+      if (lane.size === 0) this.#lanes.delete(channel);
+    }
   }
 
   /** Stops delivery to the application until the user is known. */
@@ -58,29 +98,98 @@ export class Inbox {
 
   resume() {
     this.isPaused = false;
-    if (!this.#isBusy) this.#deliverQueued();
+    for (const [channel, lane] of [...this.#lanes]) this.#deliverQueued(channel, lane);
   }
 
   clear() {
-    this.#items.length = 0;
-    this.#keys.clear();
+    this.#lanes.clear();
   }
 
-  #deliverQueued() {
-    this.#isBusy = true;
-    while (this.#items.length > 0 && !this.isPaused) {
-      const { item, key } = this.#items.shift();
-      this.#keys.delete(key);
-      const waits = this.#handle(item);
-      if (waits !== undefined) {
-        this.#onIdle();
-        waits.then(() => this.#deliverQueued());
-        return;
-      }
-    }
-    this.#isBusy = false;
-    this.#onIdle();
+  /** @type {(channel: Recipient) => Lane} */
+  #laneOf(channel) {
+    if (!this.#lanes.has(channel)) this.#lanes.set(channel, new Lane());
+    return this.#lanes.get(channel);
   }
+
+  /** @type {(channel: Recipient, lane: Lane) => void} */
+  #deliverQueued(channel, lane) {
+    if (lane.isBusy) return;
+    const isCurrent = () => this.#lanes.get(channel) === lane;
+    while (isCurrent() && lane.size > 0 && !lane.isBusy && !this.isPaused) {
+      const { frame, segment } = lane.begin();
+      const waits = channel.handle(frame, segment);
+      if (waits === undefined) lane.finish();
+      waits?.then(() => {
+        lane.finish();
+        this.#deliverQueued(channel, lane);
+      });
+    }
+    if (isCurrent() && lane.size === 0 && !lane.hasDropped) this.#lanes.delete(channel);
+    this.#onProgress();
+  }
+}
+
+/** The frames that wait for one channel. */
+class Lane {
+  /** @type {Set<string>} The topics of its frames. Only the client's own path has many. */
+  topics = new Set();
+  /** How many of its frames came before the last mark. Infinite if one of those was dropped. */
+  owed = 0;
+  /** True while the channel's listeners have a frame. */
+  isBusy = false;
+  hasDropped = false;
+  /** @type {Map<unknown, Arrival>} In order, and by key, because each new connection repeats what waits here. */
+  #waiting = new Map();
+  #length = 0;
+
+  get size() {
+    return this.#waiting.size + Number(this.isBusy);
+  }
+
+  /** @param {Arrival} arrival */
+  offer(arrival) {
+    const { frame } = arrival;
+    const key = frame.id === undefined ? frame : `${frame.id} ${frame.topic}`;
+    if (this.#waiting.has(key)) return;
+    if (this.topics.size <= EXCEPT_LIMIT) this.topics.add(frame.topic ?? frame.gap);
+    this.hasDropped ||= this.size >= LANE_LIMIT || this.#length >= LANE_LENGTH_LIMIT;
+    if (this.hasDropped) return;
+    this.#waiting.set(key, arrival);
+    this.#length += lengthOf(frame);
+  }
+
+  handleMark() {
+    this.owed = this.hasDropped ? Infinity : this.size;
+  }
+
+  /** @returns {Arrival} */
+  begin() {
+    this.isBusy = true;
+    return this.#remove(this.#waiting.keys().next().value);
+  }
+
+  finish() {
+    this.isBusy = false;
+    this.owed = Math.max(0, this.owed - 1);
+  }
+
+  /** @type {(isWanted: (arrival: Arrival) => boolean) => Arrival[]} */
+  take(isWanted) {
+    return [...this.#waiting].filter(([, arrival]) => isWanted(arrival)).map(([key]) => this.#remove(key));
+  }
+
+  /** @type {(key: unknown) => Arrival} */
+  #remove(key) {
+    const arrival = this.#waiting.get(key);
+    this.#waiting.delete(key);
+    this.#length -= lengthOf(arrival.frame);
+    return arrival;
+  }
+}
+
+/** @type {(frame: { message?: string, binary?: string }) => number} */
+function lengthOf({ message, binary }) {
+  return (message ?? binary)?.length ?? 0;
 }
 
 /** The number of the last message for each topic and origin. The messages of one origin arrive in order. */

@@ -7,11 +7,17 @@
 //   any --- unsubscribe ---> gone
 //
 // An ended listener that had not begun is new again, and so is each listener of another user.
+// An ended listener first drains: it gets the events that have reached the page, and only then reports its end.
 
 import { Deferred, readMessage } from "./common.js";
-import { ConnectionError, Refusal } from "./errors.js";
+import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
 import { allOf, callEach, EventListeners, logError, readEvent } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
+import { CALLBACK_LIMIT_MS, ListenerQueue } from "./listener/queue.js";
+
+// How long one promise of the application may delay `ready`, for which it may itself be waiting, and the channel's end.
+const READY_PATIENCE_MS = 250;
+const END_PATIENCE_MS = 5000;
 
 /**
  * @typedef {object} Bookmark Where a listener has stopped, so that it or another one can go on there.
@@ -19,6 +25,7 @@ import { DuplicateFilter } from "./inbox.js";
  * @property {DuplicateFilter} duplicates
  * @property {string | null} start
  * @property {any[]} queue
+ * @property {boolean} [hasAllHistory]
  */
 
 export class Listener {
@@ -38,10 +45,19 @@ export class Listener {
   ready = new Deferred();
   /** @type {Promise<unknown>} The last call of `history`. */
   paging = Promise.resolve();
-  /** @type {any[]} The items that wait for a promise of `onMessage`, or of an event's listener. */
-  #queue = [];
-  /** @type {Promise<unknown> | undefined} */
-  #busy = undefined;
+  /** True if the topic had nothing before the history with which the listener began. */
+  hasAllHistory = false;
+  /** @type {Deferred | null} Set while the listener drains. */
+  draining = null;
+  #queue = new ListenerQueue({
+    mayDeliver: () => (this.#isAdmitted || this.phase === "behind") && !this.#postman.inbox.isPaused,
+    deliver: (item) => this.#deliver(item),
+    onStuck: () => {
+      const what = this.name === null ? "the messages of the client's own path" : `the channel ${this.name}`;
+      this.fail(new TimeoutError(`a listener's promise has held up ${what} for ${CALLBACK_LIMIT_MS} ms`));
+    },
+  });
+
   /** @type {import("../exosphere.js").Person[]} The last list of people. Later calls may have had only a count. */
   #people = [];
   #postman;
@@ -61,18 +77,20 @@ export class Listener {
   }
 
   /** @param {Bookmark} bookmark */
-  continueAt({ offset, duplicates, start, queue }) {
-    Object.assign(this, { offset, duplicates, start });
-    this.#queue = queue;
+  continueAt({ offset, duplicates, start, queue, hasAllHistory = false }) {
+    Object.assign(this, { offset, duplicates, start, hasAllHistory });
+    this.#queue.items = queue;
   }
 
   /** @returns {Bookmark} */
   bookmark() {
-    return { offset: this.offset, duplicates: this.duplicates, start: this.start, queue: this.#queue };
+    const { offset, duplicates, start, hasAllHistory } = this;
+    return { offset, duplicates, start, hasAllHistory, queue: this.#queue.items };
   }
 
   /** Forgets all that the listener has received, because the client has another user. */
   reset() {
+    this.release();
     this.continueAt({ offset: null, duplicates: new DuplicateFilter(), start: null, queue: [] });
     this.presence = null;
     this.#people = [];
@@ -87,13 +105,14 @@ export class Listener {
   begin(page, position, held) {
     const older = this.history > 0 ? page.messages.map((/** @type {any} */ frame) => ({ ...frame, history: true })) : [];
     if (this.history > 0 && page.gap) older.push({ gap: this.name, from: page.start, to: position });
+    this.hasAllHistory = this.history > 0 && page.older !== "kept";
     this.start ??= this.history > 0 ? page.start : position;
     // The page covers a gap before its end, so this listener does not report that gap.
-    this.#queue.push(...older, { next: page?.next ?? [] }, ...held.filter(({ gap }) => gap === undefined || page === undefined));
+    this.#queue.items.push(...older, { next: page?.next ?? [] }, ...held.filter(({ gap }) => gap === undefined || page === undefined));
   }
 
   /**
-   * Handles the node's acceptance. The listener counts as subscribed once its queue is delivered.
+   * Handles the node's acceptance. The listener counts as subscribed once its queue is delivered, or is stuck.
    *
    * A node sends a topic's last value only to a session that joins without a position. Any other new listener has asked
    * for a page of history, and takes the value from that. Older values that are still on their way then count as duplicates.
@@ -101,9 +120,13 @@ export class Listener {
    */
   open(page) {
     const latest = page?.messages.at(-1);
-    if (latest?.value) this.#queue.push({ ...latest, isLastValue: true }, { next: page.next });
+    if (latest?.value) this.#queue.items.push({ ...latest, isLastValue: true }, { next: page.next });
     this.phase = "open";
-    this.enqueue({ isReady: true });
+    this.#queue.afterQueued(READY_PATIENCE_MS, () => {
+      if (!this.#isAdmitted) return;
+      this.ready.resolve();
+      this.setState("subscribed");
+    });
   }
 
   /**
@@ -111,8 +134,32 @@ export class Listener {
    * @type {(...frames: any[]) => Promise<unknown> | undefined}
    */
   enqueue(...frames) {
-    this.#queue.push(...frames);
-    return (this.#busy ??= this.#deliverQueued());
+    const waits = this.#queue.put(frames);
+    // A callback may have removed the listener.
+    return ["gone", "ended"].includes(this.phase) ? undefined : waits;
+  }
+
+  /** Goes on with the queue although the channel is about to end. A stuck listener is given up. */
+  drain() {
+    if (!this.#queue.isBusy || this.draining !== null) return;
+    const draining = (this.draining = new Deferred());
+    this.#postman.draining.add(this);
+    this.#queue.afterQueued(END_PATIENCE_MS, () => this.draining === draining && this.release());
+  }
+
+  /** Ends the draining. Undelivered items stay, for the case that the listener is subscribed again. */
+  stopDraining() {
+    this.#postman.draining.delete(this);
+    this.draining?.resolve();
+    this.draining = null;
+  }
+
+  /** Stops waiting for the application, so that the channel goes on. */
+  release() {
+    this.stopDraining();
+    this.#queue.release();
+    // The path has no phase in which items could stay.
+    if (this.name === null) this.#queue.items = [];
   }
 
   /**
@@ -176,10 +223,23 @@ export class Listener {
     this.setState(isRefused ? "refused" : "closed", why);
   }
 
+  /** @type {(report: () => void) => void} Reports the end after the draining, unless the listener is back by then. */
+  afterDraining(report) {
+    const { why } = this;
+    const finish = () => {
+      if (this.phase !== "ended" || this.why !== why) return;
+      this.release();
+      report();
+    };
+    if (this.draining === null) finish();
+    else this.draining.promise.then(finish);
+  }
+
   leave() {
     this.phase = "gone";
     this.state = "closed";
     this.events.clear();
+    this.release();
     this.ready.resolve();
   }
 
@@ -202,13 +262,8 @@ export class Listener {
     return void callEach([() => this.options.onError(error, pushed)], [], logError);
   }
 
-  /** @returns {Promise<unknown> | undefined} */
-  #deliverQueued() {
-    while (this.#queue.length > 0 && (this.phase === "open" || (this.phase === "behind" && !this.#postman.inbox.isPaused))) {
-      const waits = this.#deliver(this.#queue.shift());
-      if (waits !== undefined) return this.#postman.reportIfSlow(waits).then(() => (this.#busy = this.#deliverQueued()));
-    }
-    return undefined;
+  get #isAdmitted() {
+    return this.phase === "open" || this.draining !== null;
   }
 
   /** @type {(item: any) => Promise<unknown> | undefined} */
@@ -220,11 +275,6 @@ export class Listener {
     }
     if (item.pause) return Promise.resolve();
     if (item.next !== undefined) return void this.duplicates.skipTo(item.next, this.name);
-    if (item.isReady) {
-      if (this.phase !== "open") return undefined;
-      this.ready.resolve();
-      return void this.setState("subscribed");
-    }
     const frame = this.#withTopic(item);
     const { id, topic, cause, history = false } = frame;
     // An earlier page load may have had the last value, so its id does not make it a duplicate.

@@ -3,15 +3,16 @@
 import { Channels, ENVELOPE, NO_CHANNELS, NOTICE_PREFIX } from "./channels.js";
 import { bodyOf, isTooLong, randomId, readMessage, sleep, TransferProgress } from "./common.js";
 import { ConnectionError, TimeoutError } from "./errors.js";
-import { callEach, logError } from "./events.js";
+import { allOf, callEach, logError, RemovableWait } from "./events.js";
+import { Confirmer } from "./inbox/confirmer.js";
 import { DuplicateFilter, Inbox } from "./inbox.js";
 import { INTERNAL, isNamed, Outbox, Questions, refusal } from "./outbox.js";
 import { CurrentUser } from "./current-user.js";
 
 export const VERSION = 1;
 
-// After how long a promise of `onMessage` is reported, because it holds up all messages.
-const CALLBACK_LIMIT_MS = 60_000;
+// How long the end of a session waits for the last events of its channels, before the client reports it.
+const LAST_EVENTS_MS = 1000;
 // The delay before the client asks again whose parameters an author has used.
 const VERIFY_RETRY_MS = 1000;
 // After this many characters, a node sends a mark at once, unless its last mark is stuck in a backlog.
@@ -31,6 +32,7 @@ const TAKEN_OVER = "another page has taken the push over, or has signed out";
  * @property {(code: number, reason: string) => void} onClose
  * @property {(since: number) => void} onAckOverdue Called if a push that was sent at `since` is not acknowledged in time.
  * @property {() => void} onCredentialStale Called if the node demands a newer credential.
+ * @property {() => void} onRepeatNeeded Called if only a new connection can bring frames that a channel has dropped.
  */
 
 /** The protocol, independent of the connection. */
@@ -54,8 +56,12 @@ export class Postman {
   lacksChannels = false;
   currentUser = new CurrentUser();
   progress = new TransferProgress();
-  /** True while the application holds up a confirmation. Then the node sends no further mark. */
-  #owesConfirmation = false;
+  inbox = new Inbox(() => this.#handleDelivered());
+  /** @type {Set<import("./listener.js").Listener>} The listeners that are getting their last events. */
+  draining = new Set();
+  #confirmer = new Confirmer(() => this.inbox.owedTopics, (text) => this.client.trySend(text));
+  /** @type {{ position: string, session: string } | null} The last mark's position, until the path has reached it. */
+  #marked = null;
   /** @type {string | undefined} The id of the last message, unless a mark has followed it. */
   #unmarked;
   #unmarkedLength = 0;
@@ -89,7 +95,6 @@ export class Postman {
     this.questions = new Questions(this.outbox, () => this.isOpen);
     this.channels = new Channels(this);
     this.channels.own.watched = options.watch;
-    this.inbox = new Inbox((item) => this.#deliver(item), () => this.save());
   }
 
   /** @type {import("../exosphere.js").Client<any, any>["push"]} */
@@ -125,10 +130,14 @@ export class Postman {
    * @returns {() => void}
    */
   listen(name, callback) {
+    const wait = new RemovableWait();
     // A wrapper, so that the same callback can be added twice.
-    const own = (...args) => callback(...args);
+    const own = (...args) => wait.follow(callback(...args), (error) => this.fail(error));
     this.#listeners.set(name, [...(this.#listeners.get(name) ?? []), own]);
-    return () => void this.#listeners.set(name, this.#listeners.get(name).filter((other) => other !== own));
+    return () => {
+      this.#listeners.set(name, this.#listeners.get(name).filter((other) => other !== own));
+      wait.remove();
+    };
   }
 
   /** @type {(name: string) => Function[]} */
@@ -158,26 +167,18 @@ export class Postman {
     return this.#options.json && typeof message === "string" ? JSON.parse(message) : message;
   }
 
-  /** @type {(waits: Promise<unknown>) => Promise<unknown>} Reports a promise of a callback that takes too long. */
-  reportIfSlow(waits) {
-    const report = () => this.fail(new TimeoutError(`a promise of onMessage has held up all messages for ${CALLBACK_LIMIT_MS} ms`));
-    /** @type {any} */
-    const timer = setTimeout(report, CALLBACK_LIMIT_MS);
-    timer.unref?.();
-    return waits.finally(() => clearTimeout(timer));
-  }
-
   /**
    * Handles a frame from a node. Throws if the text is not a frame.
    * @param {string} text
    */
   receive(text) {
     const frame = JSON.parse(text);
-    this.#owesConfirmation ||= frame.mark !== undefined;
+    // A node may send no further mark while listeners hold one up.
+    const expectsMark = this.#confirmer.openMark === undefined;
     const isMessage = (frame.id ?? frame.answer) !== undefined;
     if (frame.mark !== undefined) this.#unmarkedLength = 0;
     else if (isMessage) this.#unmarkedLength += text.length;
-    if (isMessage && this.#unmarkedLength > MARK_AFTER && !this.#owesConfirmation) this.progress.advance();
+    if (isMessage && this.#unmarkedLength > MARK_AFTER && expectsMark) this.progress.advance();
     else this.progress.finish();
     if ((frame.id ?? frame.mark) !== undefined) this.#unmarked = frame.id;
     if (frame.hello !== undefined) this.#handleHello(frame);
@@ -186,10 +187,10 @@ export class Postman {
       const channel = this.channels.of(frame.topic ?? frame.gap);
       // The session's own topic carries the node's answers.
       if (frame.gap?.startsWith("~")) this.channels.reopen();
-      this.inbox.put({ channel, segment: channel.segment, frame }, frame.id && `${frame.id} ${frame.topic}`);
+      this.inbox.put(channel, frame);
     } else if (frame.fleeting !== undefined) {
       for (const listener of this.channels.of(frame.fleeting).listeners) listener.handleFleeting(frame);
-    } else if (frame.mark !== undefined) this.inbox.put({ ...frame, connectionId: this.connectionId, session: this.session });
+    } else if (frame.mark !== undefined) this.#handleMark(frame);
     else if (frame.presence !== undefined) this.#handlePresence(frame);
     else if (frame.ack !== undefined) this.#acknowledge(frame);
     else if (frame.refused !== undefined) this.outbox.refuse(frame);
@@ -221,7 +222,8 @@ export class Postman {
     this.#unmarked = undefined;
     this.isOpen = false;
     this.connectionId += 1;
-    this.#owesConfirmation = false;
+    this.#confirmer.forgetMark();
+    this.inbox.handleLoss();
   }
 
   /** Records that no node can be reached, so no other user can have signed in. */
@@ -244,6 +246,7 @@ export class Postman {
     const hadUser = this.user !== null || this.session !== null;
     this.handleLoss();
     this.inbox.pause();
+    this.#stopDraining();
     this.outbox.reopen();
     // A page that loads before the next hello cannot presume who its user is.
     this.#store?.namespace.setUser(undefined);
@@ -265,8 +268,20 @@ export class Postman {
     if (forgets && hadUser) this.emit("onUser", null);
   }
 
-  /** @param {Error} why */
-  close(why) {
+  /**
+   * Lets the listeners have what has reached the page, because the node has ended the session.
+   * @returns {Promise<unknown> | undefined} A promise, if the client should wait before it reports its end.
+   */
+  drain() {
+    this.channels.drain();
+    const all = allOf([...this.draining].map(({ draining }) => draining.promise));
+    return all && allOf([this.channels.path.draining?.promise, Promise.race([all, sleep(LAST_EVENTS_MS)])]);
+  }
+
+  /** @type {(why: Error, isDraining: boolean) => void} */
+  close(why, isDraining) {
+    if (!isDraining) this.#stopDraining();
+    if (this.channels.path.draining === null) this.channels.path.release();
     this.#closed = why;
     const store = this.#store;
     this.handleLoss();
@@ -328,7 +343,7 @@ export class Postman {
     if (!isTakenOver) return;
     const { own } = this.channels;
     const position = this.position ?? "";
-    this.inbox.put({ channel: own, segment: own.segment, frame: { gap: storage.path, from: position, to: state?.position ?? position } });
+    this.inbox.put(own, { gap: storage.path, from: position, to: state?.position ?? position });
   }
 
   /** Stops storing, because another page may have the tab store now. */
@@ -460,6 +475,7 @@ export class Postman {
   /** Forgets what the previous user has read, or was about to read. */
   #reset() {
     this.liveSince = null;
+    this.#stopDraining();
     this.inbox.clear();
     this.channels.reset();
   }
@@ -483,17 +499,33 @@ export class Postman {
     else this.fail(new Error(error));
   }
 
-  /** @type {(item: any) => Promise<unknown> | undefined} Passes an item of the inbox to its channel, or confirms it if it is a mark. */
-  #deliver({ channel, segment, frame, mark, position, connectionId, session }) {
-    if (mark === undefined) return channel.handle(frame, segment);
-    if (position !== undefined && session === this.session) {
-      this.position = position;
+  /** @param {{ mark: number, position?: string }} frame */
+  #handleMark({ mark, position }) {
+    // A node repeats a mark that is not confirmed. The repeat covers no further frames.
+    if (mark !== this.#confirmer.openMark) this.inbox.handleMark();
+    this.#confirmer.handleMark(mark);
+    if (position !== undefined && !this.inbox.hasDropped(this.channels.own)) {
+      this.#marked = { position, session: this.session };
       this.liveSince ??= position;
     }
+    this.#handleDelivered();
+  }
+
+  /** Saves how far the listeners have come, and then confirms it. */
+  #handleDelivered() {
+    if (this.#marked !== null && !this.inbox.isOwed(this.channels.own)) {
+      if (this.#marked.session === this.session) this.position = this.#marked.position;
+      this.#marked = null;
+    }
     this.save();
-    this.#owesConfirmation = false;
-    if (connectionId === this.connectionId) this.client.trySend(JSON.stringify({ confirm: mark }));
-    return undefined;
+    this.#confirmer.advance();
+    if (this.inbox.needsRepeat) this.client.onRepeatNeeded();
+  }
+
+  /** Delivers no more last events, because the page has closed the client, or may have another user. */
+  #stopDraining() {
+    if (this.channels.path.draining !== null) this.channels.path.release();
+    for (const listener of this.draining) listener.stopDraining();
   }
 
   /** @type {(id: string, question: string | Uint8Array) => Promise<void>} Sends the answer of `onQuestion`, or a refusal if it throws. */

@@ -153,6 +153,7 @@ class FollowedState {
       onError: (/** @type {Error} */ error) => error instanceof Refusal || this.#fail(error),
     }));
     this.#stops = [postman.listen("onUser", () => this.#restart(null)), postman.listen("onOpen", () => this.#handleOpen())];
+    this.#stops.push(postman.listen("onOwnChange", (/** @type {string} */ of) => of === topic && this.#advance()));
   }
 
   get hasEnded() {
@@ -187,7 +188,8 @@ class FollowedState {
     if (this.#end?.error) throw this.#end.error;
     if (change === undefined) throw new TypeError("a change must be JSON");
     const answering = this.#channel.ask(JSON.stringify(change), options);
-    this.#advance();
+    // Copies with other reducers show the change, too.
+    this.#postman.emit("onOwnChange", this.topic);
     return parseOrText(await answering);
   }
 

@@ -1,0 +1,142 @@
+// Known cases for the hooks: clean-ups, older events, reducers, and the options of calls. `cases.mjs` runs them.
+
+import assert from "node:assert/strict";
+import { event, watch } from "./app.mjs";
+import { BOARD, REDUCERS } from "./board.mjs";
+
+const ROOM = "/project/a";
+const range = (from, to) => Array.from({ length: to - from }, (_, at) => from + at);
+
+export const HOOK_CASES = {
+  async "a hook's call in a clean-up goes out although the provider ends, but not for another user"(world) {
+    world.cluster.isApp = true;
+    for (const next of [null, { options: { discover: false } }, { user: "bob" }]) {
+      const page = world.load(world.browser.openTab(), true);
+      const { React, createRoot, ExosphereProvider, useChannel, useSharedState } = page.loaded;
+      const root = createRoot(page.element);
+      const Draft = () => {
+        for (const { call } of [useChannel(ROOM), useSharedState(BOARD, REDUCERS)]) {
+          React.useEffect(() => () => void call("say", "draft").catch(() => {}), [call]);
+        }
+        return null;
+      };
+      for (const props of [{}, next]) {
+        const all = { url: "/live", user: "ana", ...props };
+        root.render(props && React.createElement(ExosphereProvider, all, React.createElement(Draft)));
+        await world.clock.pass(2000);
+      }
+      assert.equal(world.cluster.handled.splice(0).length, next?.user ? 0 : 2);
+    }
+  },
+
+  async "a hook loads older events without a hole, also those that it has dropped"({ mount, clock, cluster }) {
+    const emit = (from, to) => range(from, to).forEach((number) => cluster.publish(ROOM, event("said", number)));
+    let room;
+    const expect = async (from, to, hasOlder) => {
+      await clock.pass(1000);
+      assert.deepEqual([room.events.map(({ data }) => data), room.hasOlder], [range(from, to), hasOlder]);
+    };
+    emit(0, 10);
+    const page = mount(({ useChannel }, { topic }) => (room = useChannel(topic, { history: 3, keep: 3 })));
+    await page.render({ topic: ROOM });
+    await expect(7, 10, true);
+    room.older(2);
+    await expect(5, 10, true);
+    room.older(2);
+    emit(10, 12);
+    await expect(3, 12, true);
+    emit(12, 30);
+    await expect(18, 30, true);
+    room.older(4);
+    await expect(14, 30, true);
+    room.older({ type: "click" });
+    await expect(0, 30, false);
+    room.older();
+    await page.render({ topic: "/project/empty" });
+    await expect(0, 0, false);
+    assert.equal(room.state, "subscribed");
+  },
+
+  async "hooks share a state only while they have the same reducers, and new ones cause no load"(world) {
+    const { board } = Object.assign(world.cluster, { isApp: true });
+    const labeled = (label) => ({ set: () => [label] });
+    const common = labeled("common");
+    let views;
+    const page = world.mount(({ useSharedState }, { label }) => {
+      const all = [labeled("a"), labeled("b"), label ? labeled(label) : common, { ...common }];
+      views = all.map((reducers) => useSharedState(BOARD, reducers));
+    });
+    for (const label of [undefined, "c", "d"]) {
+      await page.render({ label });
+      board.publishNow("row", 1);
+      await world.clock.pass(1000);
+      assert.deepEqual(views.map(({ state }) => state[0]), ["a", "b", label ?? "common", "common"]);
+      assert.equal(board.loads, label ? 4 : 3);
+    }
+  },
+
+  async "hooks with different reducers all show a pending change, also offline"({ mount, clock, cluster, line }) {
+    cluster.isApp = true;
+    let views;
+    await mount(({ useSharedState }) => {
+      views = ["a", "b"].map((label) => useSharedState(BOARD, { add: () => label }));
+    }).render({});
+    line.set("down");
+    await clock.pass(1000);
+    views[0].change("add", "row").catch(() => {});
+    await clock.pass(100);
+    assert.deepEqual(views.map(({ state }) => state), ["a", "b"]);
+  },
+
+  async "a hook's listener holds up nothing once it or its component is gone"({ mount, clock, cluster }) {
+    const on = { said: () => new Promise(() => {}) };
+    for (const next of [{ topic: ROOM }, { topic: null, on }]) {
+      let other;
+      const page = mount(({ useChannel }, props) => {
+        useChannel(props.topic, { on: props.on });
+        other = useChannel(ROOM);
+      });
+      await page.render({ topic: ROOM, on });
+      for (const number of [1, 2]) cluster.publish(ROOM, event("said", number));
+      await clock.pass(1000);
+      await page.render(next);
+      assert.equal(other.events.length, 2);
+    }
+  },
+
+  async "the timeout and the signal of a hook's call count while there is no client"(world) {
+    world.cluster.isApp = true;
+    const page = world.load(world.browser.openTab(), true);
+    const { React, createRoot, flushSync, ExosphereProvider, useChannel } = page.loaded;
+    const root = createRoot(page.element);
+    let room;
+    const Part = () => ((room = useChannel(ROOM)), null);
+    const render = (url) => root.render(React.createElement(ExosphereProvider, { url }, React.createElement(Part)));
+    flushSync(() => render(null));
+    const aborting = new AbortController();
+    const all = [{ timeout: 500 }, { signal: aborting.signal }, { signal: AbortSignal.abort() }, { timeout: 5000 }];
+    const calls = all.map((options, at) => watch(world, room.call("say", `call ${at}`, options)));
+    aborting.abort();
+    await world.clock.pass(1000);
+    assert.deepEqual(calls.map(({ error }) => error?.name), ["TimeoutError", "AbortError", "AbortError", undefined]);
+    world.line.set("down");
+    flushSync(() => render("/live"));
+    const early = watch(world, room.call("ping", null, { timeout: 500 }));
+    await world.clock.pass(1000);
+    assert.deepEqual([early.error?.name, early.ms], ["TimeoutError", 500]);
+  },
+
+  async "a refused hook follows its channel when that is subscribed again"({ mount, clock, cluster }) {
+    cluster.isApp = true;
+    for (const topic of [ROOM, BOARD]) cluster.banned.add(`ana ${topic}`);
+    let used;
+    await mount(({ useChannel, useClient, useSharedState }) => {
+      used = { room: useChannel(ROOM), board: useSharedState(BOARD, REDUCERS), client: useClient() };
+    }).render({});
+    assert.deepEqual([used.room.state, used.board.status], ["refused", "refused"]);
+    cluster.banned.clear();
+    used.client.renew();
+    await clock.pass(1000);
+    assert.deepEqual([used.room.state, used.room.error, used.board.status], ["subscribed", null, "ready"]);
+  },
+};
