@@ -244,6 +244,8 @@ export class Cluster {
     if (isNext && session.link.poll.had !== Number(had)) return answer(409, "an answer of this series was lost");
     const link = isNext ? session.link : this.#attachPolls(request, series, event);
     link.session.request = request;
+    // A series that has begun with paused topics, and has had no mark, resumes them.
+    if (isNext && link.marks === 0) this.#confirm(session, { confirm: 0 }, link);
     link.poll.wait(answer);
     return () => link.isCurrent() && link.poll.answer === answer && this.#detach(link.session);
   }
@@ -298,6 +300,7 @@ export class Cluster {
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));
     for (const topic of session.topics) if (this.banned.has(`${user} ${topic}`)) this.#end(session, topic);
+    if (this.pausesTopics) link.paused = JSON.parse(request.query.get("X-Exosphere-Paused"));
     this.#write(session);
     return link;
   }
@@ -338,7 +341,7 @@ export class Cluster {
   }
 
   /** Confirms a mark, or all up to the message `had`. The topics of `except` stay unconfirmed, and are paused. */
-  #confirm(session, { confirm, had, mark = confirm, except = undefined }, link) {
+  #confirm(session, { confirm, had = undefined, mark = confirm, except = undefined }, link) {
     if (except !== undefined && !this.pausesTopics) return;
     link.paused = except;
     const hasAll = had !== undefined && had === session.frames.at(-1)?.id;

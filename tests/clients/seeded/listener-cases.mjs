@@ -22,6 +22,24 @@ export const LISTENER_CASES = {
     assert.deepEqual(page.errors, [`a listener's promise has held up the channel ${SLOW} for 60000 ms`]);
   },
 
+  async "polls that change nodes do not fetch a stuck channel again, and confirm the others"(world) {
+    const { clock, cluster, line } = world;
+    const page = await openRooms(world, (text) => text !== "next" && clock.sleep(10_000));
+    const serve = cluster.request.bind(cluster);
+    cluster.request = (request, to) => {
+      if (request.method === "GET") request.query.set("X-Exosphere-Series", "unknown.0");
+      return serve(request, to);
+    };
+    await page.emit(SLOW, "first");
+    await page.emit(SLOW, "next");
+    cluster.publish(SLOW, event("unheard", "x".repeat(100_000)));
+    await page.emit(QUICK, 1);
+    await clock.pass(1000);
+    assert.deepEqual([page.quick, line.sent.down < 200_000], [[1], true]);
+    await clock.pass(15_000);
+    assert.deepEqual([page.slow, cluster.unconfirmed], [["first", "next"], 0]);
+  },
+
   async "a stuck onMessage of the client holds up no channel, and nothing once it is removed"(world) {
     const page = await openRooms(world, never);
     const stop = page.client.on("message", never);

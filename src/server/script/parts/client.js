@@ -354,6 +354,8 @@ export class Client {
         receive: (text) => this.#receive(text),
         onLoss: (loss) => this.#handleLoss(loss),
         onRefused: ({ why, status }) => this.#outage.report(new ConnectionError(`${why}; trying again`, { status })),
+        pausedList: () => postman.pausedList(),
+        untilMarkAnswered: () => postman.confirmer.answered,
         progress: postman.progress,
         hasOneTransport,
         postTimeout: this.#timeouts.post,

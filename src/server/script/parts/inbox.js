@@ -47,6 +47,11 @@ export class Inbox {
     return [...this.#lanes.values()].flatMap(({ owed, topics }) => (owed > 0 ? [...topics] : []));
   }
 
+  /** @type {(topic: string) => boolean} */
+  isBehindIn(topic) {
+    return [...this.#lanes.values()].some(({ topics }) => topics.has(topic));
+  }
+
   /** @type {(channel: Recipient) => boolean} */
   isOwed(channel) {
     return this.#lanes.get(channel)?.owed > 0;

@@ -13,6 +13,8 @@ export const VERSION = 1;
 
 // How long the end of a session waits for the last events of its channels, before the client reports it.
 const LAST_EVENTS_MS = 1000;
+// The longest list of paused topics that a node reads from a poll, in characters.
+const PAUSED_LENGTH_LIMIT = 2048;
 // The delay before the client asks again whose parameters an author has used.
 const VERIFY_RETRY_MS = 1000;
 // After this many characters, a node sends a mark at once, unless its last mark is stuck in a backlog.
@@ -59,7 +61,7 @@ export class Postman {
   inbox = new Inbox(() => this.#handleDelivered());
   /** @type {Set<import("./listener.js").Listener>} The listeners that are getting their last events. */
   draining = new Set();
-  #confirmer = new Confirmer(() => this.inbox.owedTopics, (text) => this.client.trySend(text));
+  confirmer = new Confirmer(() => this.inbox.owedTopics, (text) => this.client.trySend(text));
   /** @type {{ position: string, session: string } | null} The last mark's position, until the path has reached it. */
   #marked = null;
   /** @type {string | undefined} The id of the last message, unless a mark has followed it. */
@@ -174,7 +176,7 @@ export class Postman {
   receive(text) {
     const frame = JSON.parse(text);
     // A node may send no further mark while listeners hold one up.
-    const expectsMark = this.#confirmer.openMark === undefined;
+    const expectsMark = this.confirmer.openMark === undefined;
     const isMessage = (frame.id ?? frame.answer) !== undefined;
     if (frame.mark !== undefined) this.#unmarkedLength = 0;
     else if (isMessage) this.#unmarkedLength += text.length;
@@ -217,12 +219,19 @@ export class Postman {
     this.#unmarkedLength = 0;
   }
 
+  /** @returns {string | null} The paused topics that are still behind, encoded for `X-Exosphere-Paused`. */
+  pausedList() {
+    const topics = this.confirmer.paused.filter((topic) => this.inbox.isBehindIn(topic));
+    while (encodeWatchList(topics).length > PAUSED_LENGTH_LIMIT) topics.pop();
+    return topics.length === 0 ? null : encodeWatchList(topics);
+  }
+
   /** Handles the end of a connection. */
   handleLoss() {
     this.#unmarked = undefined;
     this.isOpen = false;
     this.connectionId += 1;
-    this.#confirmer.forgetMark();
+    this.confirmer.forgetMark();
     this.inbox.handleLoss();
   }
 
@@ -502,8 +511,8 @@ export class Postman {
   /** @param {{ mark: number, position?: string }} frame */
   #handleMark({ mark, position }) {
     // A node repeats a mark that is not confirmed. The repeat covers no further frames.
-    if (mark !== this.#confirmer.openMark) this.inbox.handleMark();
-    this.#confirmer.handleMark(mark);
+    if (mark !== this.confirmer.openMark) this.inbox.handleMark();
+    this.confirmer.handleMark(mark);
     if (position !== undefined && !this.inbox.hasDropped(this.channels.own)) {
       this.#marked = { position, session: this.session };
       this.liveSince ??= position;
@@ -518,7 +527,7 @@ export class Postman {
       this.#marked = null;
     }
     this.save();
-    this.#confirmer.advance();
+    this.confirmer.advance();
     if (this.inbox.needsRepeat) this.client.onRepeatNeeded();
   }
 

@@ -50,6 +50,8 @@ const CLIENT_HEARTBEAT_MS = 10_000;
  * @property {(frame: string) => void} receive
  * @property {(loss: ConnectionLoss) => void} onLoss Called once, unless the client has closed the connection first.
  * @property {(loss: ConnectionLoss) => void} onRefused Called when a POST was refused, and will be retried.
+ * @property {() => string | null} pausedList Returns the topics with which a new series should begin paused.
+ * @property {() => Promise<void> | undefined} untilMarkAnswered Waits briefly for listeners that hold up a mark.
  * @property {import("./common.js").TransferProgress} progress
  * @property {boolean} hasOneTransport True if the client has no other transport.
  * @property {import("./common.js").AdaptiveTimeout} postTimeout
@@ -293,7 +295,13 @@ class HttpConnection {
    */
   async #readOnce(transport, isContended) {
     const series = this.#series;
-    const url = this.#url({ "X-Atmosphere-Transport": transport, ...(isContended && { "X-Heartbeat-Server": TURN_S }), ...(this.#wasAborted && { "X-Exosphere-Series": null }) });
+    const isNextPoll = transport === "long-polling" && series !== null && !this.#wasAborted;
+    const url = this.#url({
+      "X-Atmosphere-Transport": transport,
+      "X-Exosphere-Paused": isNextPoll ? this.#hooks.pausedList() : null,
+      ...(isContended && { "X-Heartbeat-Server": TURN_S }),
+      ...(this.#wasAborted && { "X-Exosphere-Series": null }),
+    });
     let frames = 0;
     const { credentials } = this.#hooks;
     const onHeaders = (/** @type {Headers} */ headers) => this.#isClosed || this.#hooks.onHeaders?.(headers);
@@ -307,6 +315,8 @@ class HttpConnection {
     if (frames > 0) this.#answeredPolls += 1;
     // Another node has answered, and the next poll may reach a third one, which has to know the confirmation.
     const hasMoved = series !== null && series !== this.#series;
+    if (hasMoved) await this.#hooks.untilMarkAnswered();
+    if (this.#isClosed) return null;
     if (hasMoved && this.#confirmation !== null) await Promise.race([this.#post(), sleep(LONGEST_POST_AGAIN_MS)]);
     return null;
   }

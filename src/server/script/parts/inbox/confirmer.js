@@ -1,5 +1,7 @@
 // Answers the node's marks. A mark is confirmed for a topic once the listeners have had all that came before it.
 
+import { Deferred } from "../common.js";
+
 // How long a mark waits for listeners. Then it is confirmed for the other topics, and the node pauses theirs.
 const MARK_WAIT_MS = 100;
 // How many topics a confirmation can leave out.
@@ -12,6 +14,8 @@ export class Confirmer {
   /** @type {string[]} The topics that the last confirmation has left out. No mark waits for them again. */
   #behind = [];
   #timer = undefined;
+  /** @type {Deferred | undefined} */
+  #answered = undefined;
   #owedTopics;
   #send;
 
@@ -29,16 +33,28 @@ export class Confirmer {
     return this.#mark?.number;
   }
 
+  /** Resolves once the mark has had its first confirmation, or is forgotten. */
+  get answered() {
+    return this.#answered?.promise;
+  }
+
+  /** The topics that the node was last asked to pause. */
+  get paused() {
+    return pausable(this.#behind);
+  }
+
   /** @param {number} number */
   handleMark(number) {
     this.forgetMark();
     this.#mark = { number, isOverdue: false };
+    this.#answered = new Deferred();
   }
 
   forgetMark() {
     clearTimeout(this.#timer);
     this.#timer = undefined;
     this.#mark = null;
+    this.#answered?.resolve();
   }
 
   /** Sends the confirmation that is due, if any. */
@@ -58,13 +74,18 @@ export class Confirmer {
     const text = JSON.stringify(confirmationOf(mark.number, owed));
     if (text !== mark.sent) this.#send(text);
     mark.sent = text;
+    this.#answered.resolve();
   }
 }
 
 /** @type {(mark: number, owed: string[]) => object} Nodes of earlier versions ignore a confirmation of mark 0. */
 function confirmationOf(mark, owed) {
   if (owed.length === 0) return { confirm: mark };
-  // The session's own topic carries the answers of all channels, so it must not be paused.
-  const except = owed.filter((topic) => !topic.startsWith("~")).slice(0, EXCEPT_LIMIT);
+  const except = pausable(owed);
   return except.length === owed.length ? { confirm: 0, mark, except } : { confirm: 0, except };
+}
+
+/** @type {(topics: string[]) => string[]} Leaves out the session's own topic, which carries all channels' answers. */
+function pausable(topics) {
+  return topics.filter((topic) => !topic.startsWith("~")).slice(0, EXCEPT_LIMIT);
 }
