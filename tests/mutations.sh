@@ -397,8 +397,12 @@ script once 'a key is kept for ever' inbox.js \
   's/595_000/Infinity/'
 script outcome 'a push is not sent on the next connection' outbox.js \
   's/push\.connectionId === connectionId\) continue/push.connectionId !== null) continue/'
-script order 'a push overtakes one that waits for its channel' outbox.js \
-  's/if \(overtakes\) this/if (subscription === undefined) this/'
+script order 'a push overtakes one that waits for its channel' outbox/window.js \
+  's/\[this\.ofChannel\(topic\), this\.#raw\]/[this.ofChannel(topic)]/'
+script apart 'a backlog goes to the node' outbox/window.js \
+  's/load\.calls > 0 &&/false &&/'
+script deadline 'a call is not withdrawn' outbox/questions.js \
+  's/!isWithdrawable \|\| !this/true || !this/'
 script state 'a change is applied across a hole' state/copy.js \
   's/this\.#ahead\.set\(version, /this.#ahead.set(this.version + 1, /'
 script state 'an older page joins at another version' state/copy.js \

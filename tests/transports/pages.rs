@@ -46,6 +46,15 @@ async fn a_page_logs_developer_mistakes_reconnects_after_sleep_and_closes_its_se
 mod long {
     use super::*;
 
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn the_last_calls_of_a_page_arrive_on_every_transport() {
+        let chromium = support::chromium();
+        let hello = support::example("hello");
+        run("pages/script/last-calls.mjs", &[hello.to_str().unwrap(), "--chromium", &chromium])
+            .await;
+    }
+
     /// Goal: a browser's six connections to a host are enough for many tabs.
     #[tokio::test]
     #[ignore = "full tier: other software"]

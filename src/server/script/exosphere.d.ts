@@ -81,8 +81,10 @@ type AnswerOf<Call> = Call extends (...data: any) => infer Answer ? VoidAsNull<A
 type VoidAsNull<Value> = Value extends void ? null : Value;
 
 export interface CallOptions {
-  /** After so many ms, the call rejects with a `TimeoutError`, also while the client is offline. If it was not sent yet, it never is. */
+  /** After so many ms, the call rejects with a `TimeoutError`, also while the client is offline. It does not begin later. */
   timeout?: number;
+  /** Rejects the call with the signal's `reason`, and withdraws it unless it has begun. A running handler goes on. */
+  signal?: AbortSignal;
 }
 
 /** Hears one kind of event. Its channel waits for a promise that it returns. If it throws, `onError` gets the error. */
@@ -481,7 +483,7 @@ export interface SharedState<Value, Change> extends Calling<Change>, Listening<C
    * It is taken back, and this rejects, if it is refused, if the handler fails or takes 30 s, or after `timeout` ms. That
    * also happens if a node had stored it, and the session ended before the answer came. If it was committed, it reappears.
    */
-  change<Answer = { version: number }>(change: Change, options?: { timeout?: number }): Promise<Answer>;
+  change<Answer = { version: number }>(change: Change, options?: CallOptions): Promise<Answer>;
   /**
    * Adds older rows to the window of a list, and resolves once the state has them. Calls meanwhile share that page. It
    * waits while the client is offline. Rejects if the page cannot be loaded, or if the window has its limit of 5,000 rows.
@@ -584,7 +586,7 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * with those of these people who are in the topic.
    */
   watch(people: string[]): Promise<void>;
-  /** Ends the session. Pushes that are not acknowledged are rejected. */
+  /** Ends the session. Pushes that are not acknowledged are rejected, but go out if it is connected. */
   close(): void;
   readonly state: State;
   /** The transport of the current connection, or of the current attempt. */

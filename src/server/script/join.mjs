@@ -7,7 +7,8 @@ const PARTS = [
   "client/single-use", "client/renewal", "dialing", "dialing/nodes", "dialing/fallback", "dialing/probe-race", "address",
   "transports", "tab-scheduler", "postman", "current-user", "channels", "channel", "channel/stall", "listener", "events",
   "state", "state/reducers", "state/copy", "http", "errors", "outbox", "inbox", "storage/database", "storage/store",
-  "storage/locks", "storage", "inbox/confirmer", "listener/queue", "common", "plug", "api",
+  "storage/locks", "storage", "inbox/confirmer", "listener/queue", "outbox/window", "outbox/questions",
+  "outbox/giving-up", "channel/missing", "client/page-exit", "common", "plug", "api",
 ];
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8").replaceAll("\r", "");

@@ -108,7 +108,8 @@ export class Browser {
     // As WebKit does it for the Back button.
     const cache = () => (fire("pagehide", { persisted: true }), freeze(), cut(), releaseLocks());
     const restore = () => (thaw(), fire("pageshow", { persisted: true }));
-    return { loaded: script(globals, hasReact), element, later, fire, unload, freeze, thaw, cache, restore };
+    const listen = globals.addEventListener;
+    return { loaded: script(globals, hasReact), element, later, listen, cut, fire, unload, freeze, thaw, cache, restore };
   }
 
   #channelClass(later) {

@@ -16,6 +16,7 @@ import { Line } from "./line.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
 import { LISTENER_CASES } from "./listener-cases.mjs";
 import { SAVING } from "./saving-cases.mjs";
+import { SENDING_CASES } from "./sending-cases.mjs";
 import { STALL_CASES } from "./stall-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 
@@ -357,6 +358,7 @@ const CASES = {
   },
 
   async "each wait that hangs is reported, and the client goes on"(world) {
+    world.cluster.isReleased = true;
     let calls = 0;
     const page = await world.open({ parameters: () => (calls++ === 0 ? new Promise(() => {}) : {}) });
     await world.clock.pass(12_000);
@@ -463,13 +465,14 @@ const CASES = {
   },
 };
 
-for (const [name, check] of Object.entries({ ...ON_EACH_TRANSPORT, ...FINDING_A_NODE, ...LISTENER_CASES })) {
+const BY_TRANSPORT = { ...ON_EACH_TRANSPORT, ...FINDING_A_NODE, ...LISTENER_CASES, ...SENDING_CASES };
+for (const [name, check] of Object.entries(BY_TRANSPORT)) {
   for (const transport of ["websocket", "sse", "long-polling"]) {
     CASES[`${name}, by ${transport}`] = (world) => check({ ...world, open: (options, tab) => world.open({ transports: [transport], ...options }, tab) });
   }
 }
 
-await run(120_000, async () => {
+await run(300_000, async () => {
   const script = await compile(named.script ?? "src/server/script");
   const released = await compile("tests/released/script/3fd43d68");
   const failed = [];

@@ -3,12 +3,14 @@
 
 import { BANNED, handleCall, httpError, UNAVAILABLE } from "./app.mjs";
 import { Board, BOARD } from "./board.mjs";
+import { Queues } from "./queues.mjs";
 
 const SESSION_KEPT_MS = 120_000;
 const HEARTBEAT_MS = 25_000;
 export const KEY_KEPT_MS = 600_000;
 export const RENEWAL_MS = 60_000;
 const NEWS = "ask:0000000000000000.";
+const MISSING = { error: "there is no such channel", code: "not_found" };
 const MAGIC_BYTES = 11;
 const PART_BYTES = 16384;
 
@@ -40,6 +42,20 @@ export class Cluster {
   isGuardFailing = false;
   /** How long a handler takes. */
   handlerMs = 0;
+  /** How long the handlers and the guards of single topics take, and a load. */
+  slowHandlers = new Map();
+  slowGuards = new Map();
+  loadMs = 0;
+  openLoads = new Set();
+  /** Each call that has begun: `{ topic, data, until, at }`. `overlaps` counts those that began beside another. */
+  begun = [];
+  overlaps = 0;
+  /** The channels that the node lacks. */
+  missing = new Set();
+  /** Whether the node has one queue for all channels, waits for all guards, and ignores deadlines and withdrawals. */
+  isReleased = false;
+  /** The node's calendar when the clock begins. The page's differs. */
+  epoch = 1_800_000_000_000;
   /** The topics that keep their last value. */
   valued = new Set();
   /** The topics whose guard fails while the others work, each with how long that takes. */
@@ -65,6 +81,7 @@ export class Cluster {
   /** With the id null, the nodes are of an earlier version. */
   constructor(clock, dice, id = "ours") {
     this.id = id ?? undefined;
+    this.isReleased = id === null;
     this.#clock = clock;
     this.#dice = dice;
     this.board = new Board(this, clock, dice);
@@ -181,7 +198,9 @@ export class Cluster {
       });
     }
     return {
-      send: (text) => link?.isCurrent() && text !== "X" && this.#receive(link.session, JSON.parse(text), link).forEach(link.write),
+      send: (text) => link?.session.queues.read(() => {
+        if (link.isCurrent() && text !== "X") this.#receive(link.session, JSON.parse(text), link).forEach(link.write);
+      }),
       close: (code) => {
         isGone = true;
         if (!link?.isCurrent()) return;
@@ -218,17 +237,25 @@ export class Cluster {
       if (this.isGuardFailing) return answer(503, "the state could not be loaded", UNAVAILABLE);
       if (this.loadRefusal !== null) return answer(this.loadRefusal.status, this.loadRefusal.message, this.loadRefusal);
       const loaded = this.board.load(who.user, query.get("X-Exosphere-State"), query.get("X-Exosphere-Rows"));
-      this.#clock.after(this.guardMs, () => answer(200, loaded));
-      return () => {};
+      const load = {};
+      this.openLoads.add(load);
+      this.#clock.after(this.guardMs + this.loadMs, () => this.openLoads.delete(load) && answer(200, loaded));
+      return () => this.openLoads.delete(load);
     }
     if (method === "POST") {
       if (session === undefined) return answer(410, "unknown session");
       if (transport === "close") return (this.#close(session), answer(200));
-      if (session.link === null) return answer(503, "post again");
+      if (session.link === null && this.isReleased) return answer(503, "post again");
       session.request = request;
-      const link = query.get("X-Exosphere-Series")?.startsWith(`${session.link.series}.`) ? session.link : null;
+      const link = query.get("X-Exosphere-Series")?.startsWith(`${session.link?.series}.`) ? session.link : null;
       const frames = body.split("\n").filter(Boolean).map((line) => JSON.parse(line));
-      return answer(200, frames.flatMap((frame) => this.#receive(session, frame, link)).map((frame) => `${JSON.stringify(frame)}\n`).join(""));
+      const fits = ({ id, fleeting }) => id === undefined || fleeting || session.queues.hasRoom;
+      const stored = frames.flatMap((frame) => (fits(frame) ? this.#receive(session, frame, link) : []));
+      const text = stored.map((frame) => `${JSON.stringify(frame)}\n`).join("");
+      if (text !== "" || frames.every(fits)) return answer(200, text);
+      session.link?.beat();
+      this.#clock.after(1000, () => answer(200));
+      return () => {};
     }
     if (transport === "websocket") return answer(501, "this is no upgrade");
     const event = (frame) => `data:${JSON.stringify(frame)}\n\n`;
@@ -287,7 +314,7 @@ export class Cluster {
   #attach(request, wire, more) {
     const { user, left } = this.#identify(request);
     const known = this.#find(request, user);
-    const session = known ?? { id: `s${++this.#count}`, user, browser: this.bindsSessions ? request.cookie : undefined, topics: new Set(["/live"]), channels: new Set(), frames: [], keys: new Set(), queues: {}, link: null };
+    const session = known ?? { id: `s${++this.#count}`, user, browser: this.bindsSessions ? request.cookie : undefined, topics: new Set(["/live"]), channels: new Set(), frames: [], keys: new Set(), queues: new Queues(this.#clock), running: 0, link: null };
     this.#sessions.set(session.id, session);
     this.hasHadSessions = true;
     this.#detach(session, 4409, "a newer connection of this session has taken over");
@@ -295,10 +322,11 @@ export class Cluster {
     const seesNodes = request.query.has("X-Exosphere-Cluster");
     const link = { ...wire, ...more, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
     Object.assign(session, { link, request });
-    link.write({ hello: 1, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, subscribed: known && this.id && Object.fromEntries([...session.channels].map((topic) => [topic, false])), user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
+    link.write({ hello: 1, time: this.isReleased ? undefined : this.#time, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, subscribed: known && this.id && Object.fromEntries([...session.channels].map((topic) => [topic, false])), user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
     const beat = () => link.isCurrent() && (link.beat(), this.#clock.after(HEARTBEAT_MS, beat));
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));
+    for (const topic of this.missing) if (this.#leave(session, topic)) this.#tell(session, { topic, ...MISSING });
     for (const topic of session.topics) if (this.banned.has(`${user} ${topic}`)) this.#end(session, topic);
     if (this.pausesTopics) link.paused = JSON.parse(request.query.get("X-Exosphere-Paused"));
     this.#write(session);
@@ -380,24 +408,49 @@ export class Cluster {
   /** Requests about channels do not wait for handlers. */
   #accept(session, frame) {
     const envelope = frame.binary && Buffer.from(frame.binary, "base64").toString("utf8", MAGIC_BYTES);
-    const queue = envelope?.startsWith("r") ? "requests" : "pushes";
-    session.queues[queue] = Promise.resolve(session.queues[queue]).then(() => this.#handle(session, frame, envelope));
+    const topic = this.isReleased ? undefined : /^t(.*)\n/.exec(envelope)?.[1];
+    const queue = envelope?.startsWith("r") ? "requests" : (this.isApp && topic) || "pushes";
+    const isRaw = topic === undefined || !frame.id.startsWith("ask:");
+    session.queues.add(queue, isRaw, () => this.#handle(session, frame, envelope));
+  }
+
+  get #time() {
+    return this.epoch + Math.floor(this.#clock.now);
+  }
+
+  /** Returns false for a call that is withdrawn, or past its deadline. */
+  #tryBegin(session, id, topic, text) {
+    const [, data, { until = undefined } = {}] = JSON.parse(text);
+    if (session.queues.withdrawn.has(id)) return false;
+    if (!this.isReleased && this.#time > until) {
+      this.#queue(session, { answer: id, error: "expired", code: "call_expired", data: { time: this.#time } });
+      return false;
+    }
+    this.begun.push({ topic, data, until, at: this.#clock.now });
+    if (session.running > 0) this.overlaps += 1;
+    return true;
   }
 
   async #handle(session, { id, message }, envelope) {
     const answer = (said) => id.startsWith("ask:") && this.#queue(session, () => ({ answer: id, ...said() }));
     if (envelope?.startsWith("r")) {
-      const { subscribe = [], unsubscribe = [] } = JSON.parse(envelope.slice(1));
+      const { subscribe = [], unsubscribe = [], withdraw = [] } = JSON.parse(envelope.slice(1));
+      for (const key of this.isReleased ? [] : withdraw) session.queues.withdrawn.add(key);
       for (const name of unsubscribe) if (name !== "/live") this.#leave(session, topicOf(session, name));
       const outcomes = [];
-      for (const wanted of subscribe) outcomes.push(await this.#subscribe(session, wanted));
+      if (this.isReleased) for (const wanted of subscribe) outcomes.push(await this.#subscribe(session, wanted));
+      else outcomes.push(...(await Promise.all(subscribe.map((wanted) => this.#subscribe(session, wanted)))));
       // Messages may overtake the answer.
       await this.#clock.sleep(this.#dice.pick([0, 0, 50]));
       return answer(() => ({ message: JSON.stringify(outcomes.map((outcome) => outcome())) }));
     }
     const [, topic, text] = envelope ? /^t(.*)\n([^]*)$/.exec(envelope) : [null, "/live", message];
     const isCall = this.isApp && envelope !== undefined;
-    if (this.handlerMs > 0) await this.#clock.sleep(this.handlerMs);
+    if (isCall && !this.#tryBegin(session, id, topic, text)) return undefined;
+    const handlerMs = this.slowHandlers.get(topic) ?? this.handlerMs;
+    session.running += 1;
+    if (handlerMs > 0) await this.#clock.sleep(handlerMs);
+    session.running -= 1;
     if (isCall && this.#isFailing(topic)) return this.#refuse(session, { id, topic, text }, "try again", UNAVAILABLE);
     const refused = envelope && (await this.#admitPush(session, topic));
     if (refused) return this.#refuse(session, { id, topic, text }, refused, this.#coded(BANNED));
@@ -446,12 +499,21 @@ export class Cluster {
 
   /** Returns a function that makes the outcome. Its page is read when it is delivered. */
   async #subscribe(session, { topic: name, history, before, position, seen = [] }) {
-    await this.#clock.sleep(this.failing.get(name) ?? this.guardMs);
+    const guardMs = this.failing.get(name) ?? this.slowGuards.get(name) ?? this.guardMs;
+    const { queues } = session;
+    if (this.isReleased) await this.#clock.sleep(guardMs);
+    else if (!(await queues.awaitGuard(name, guardMs))) {
+      return queues.failures.get(name) ?? (() => ({ topic: name, again: true }));
+    }
+    queues.failures.delete(name);
     const topic = topicOf(session, name);
     const refuse = (error, more) => {
       if (!more?.again && !more?.renew && !before && name !== "/live") this.#leave(session, topic);
-      return () => ({ topic: name, error, ...more });
+      const outcome = () => ({ topic: name, error, ...more });
+      if (more?.again) queues.failures.set(name, outcome);
+      return outcome;
     };
+    if (this.missing.has(name)) return refuse(MISSING.error, MISSING);
     if (name === "/live") return refuse("this is the path of the connection: use the client itself", { joined: true });
     if (topic === "@user/") return refuse("only a client that has signed in has a user");
     if (this.#identify(session.request) === undefined) return refuse("401 Unauthorized", { renew: true });
@@ -468,7 +530,8 @@ export class Cluster {
       session.topics.add(topic);
       for (const frame of this.log(topic)) if (!isHad(frame)) this.#queue(session, { ...frame });
     }
-    const outcome = { topic: name, position: `p${from}`, kept, ...own, name: name === "@me" ? topic : undefined };
+    const apart = (this.isApp && !this.isReleased && name !== "@me") || undefined;
+    const outcome = { topic: name, position: `p${from}`, kept, apart, ...own, name: name === "@me" ? topic : undefined };
     if (!history) return () => outcome;
     return () => {
       if (!session.topics.has(topic)) return { topic: name, error: "the client has not subscribed to this topic", again: true };

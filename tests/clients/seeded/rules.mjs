@@ -61,16 +61,17 @@ function brokenIn(story, reader, turn, isLast) {
   return null;
 }
 
-/** The handlers get the pushes of one session and tab in the order of the calls, whatever their topics are. */
+/** The pushes of one session and tab keep their order: calls within their channel, all others across topics. */
 export function checkOrder(story) {
   const calls = story.writes.map(({ text }) => text);
   const lastOfSession = new Map();
-  for (const { session, text } of story.cluster.handled) {
-    const { storage } = story.writes[calls.indexOf(text)].tab;
+  for (const { session, topic, text } of story.cluster.handled) {
+    const { tab: { storage }, isCall } = story.writes[calls.indexOf(text)];
+    const queue = isCall ? `${session} ${topic}` : session;
     if (!lastOfSession.has(storage)) lastOfSession.set(storage, {});
-    const last = lastOfSession.get(storage)[session];
+    const last = lastOfSession.get(storage)[queue];
     if (calls.indexOf(text) < calls.indexOf(last)) story.broken("order", `"${text.slice(0, 12)}" is handled after "${last.slice(0, 12)}"`);
-    lastOfSession.get(storage)[session] = text;
+    lastOfSession.get(storage)[queue] = text;
   }
 }
 

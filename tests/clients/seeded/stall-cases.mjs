@@ -1,4 +1,4 @@
-// Known cases for a guard that keeps failing: it holds up other channels for 3 s at most. `cases.mjs` runs them.
+// Known cases for a guard that keeps failing: its calls wait for 3 s at most. `cases.mjs` runs them.
 
 import assert from "node:assert/strict";
 import { event, factsOf, watch } from "./app.mjs";
@@ -21,7 +21,7 @@ export const STALL_CASES = {
       const later = [sick.call("ping"), healthy.call("ping")].map((sent) => watch(world, sent));
       await world.clock.pass(200);
       assert.deepEqual([...waiting, later[0]].map(({ error }) => factsOf(error)), Array(3).fill(UNAVAILABLE));
-      assert.ok(waiting[0].ms >= 3000 && behind.ms < SOON_MS, `${waiting[0].ms} and ${behind.ms} ms`);
+      assert.ok(waiting[0].ms >= 3000 && waiting[0].ms < SOON_MS && behind.ms < 1000, `${waiting[0].ms} and ${behind.ms} ms`);
       assert.deepEqual([later[1].answer, sick.state, errors.map(factsOf)], [null, "subscribing", [UNAVAILABLE]]);
       world.cluster.failing.clear();
       await world.clock.pass(10_000);
@@ -78,7 +78,8 @@ export const STALL_CASES = {
     assert.equal(call.answer, null);
   },
 
-  async "a guard that hangs delays a new subscription once at most"(world) {
+  async "on a released node, a guard that hangs delays a new subscription once at most"(world) {
+    world.cluster.isReleased = true;
     const { subscribe } = await openRooms(world);
     world.cluster.failing.set(SICK, 3000);
     subscribe(SICK);

@@ -44,6 +44,7 @@ export class Story {
     this.cluster = Object.assign(new Cluster(this.clock, dice), { admitsGuests: dice.chance(0.5), knowsExpiry: dice.chance(0.5), unkept: new Set([UNKEPT]) });
     Object.assign(this.setup, { hasBoard: knowsState && dice.chance(0.7), isApp: knowsState && seed % 3 === 2 });
     this.cluster.isApp = this.setup.isApp;
+    this.cluster.isReleased = seed % 2 === 1;
     if (knowsState && dice.chance(0.5)) this.cluster.unkept.add(BOARD);
     this.cluster.setNodes(NODES.map((host) => `http://${host}`));
     this.line = new Line(this.clock, this.cluster);

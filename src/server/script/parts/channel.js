@@ -261,8 +261,8 @@ export class Channel {
       this.guardFailures.handleFailure(readRefusal(error, { ...outcome, temporary: true }), entry.at);
       return "wait";
     }
+    if (position === undefined) return void this.guardFailures.handleRunning(entry.at);
     this.guardFailures.end();
-    if (position === undefined) return undefined;
     this.#isRenewing = false;
     const isFirst = this.#joinedSession !== this.#requestedSession;
     this.#joinedSession = this.#requestedSession;
@@ -409,7 +409,7 @@ export class Channel {
   }
 
   /**
-   * Rejects the pushes that wait for this channel, so that other channels can send. This channel keeps retrying.
+   * Rejects the pushes that wait for this channel, which keeps retrying.
    * @param {Refusal} refusal
    */
   #handleStall(refusal) {

@@ -1,9 +1,11 @@
 // The channels of a client. `proto/wire/channels.rs` describes the requests and their outcomes.
 
 import { Channel } from "./channel.js";
+import { MissingChannel } from "./channel/missing.js";
+import { LONGEST_RETRY_MS, retryPauseMs } from "./channel/stall.js";
 import { AdaptiveTimeout, binaryOf, bodyOf, checkLimit, fromUtf8, now, parseOrText, readMessage, sleep, toUtf8, withTimeout } from "./common.js";
-import { ConnectionError, readRefusal, Refusal, TimeoutError } from "./errors.js";
-import { writeCall } from "./events.js";
+import { ConnectionError, isMissingChannel, readRefusal, Refusal, TimeoutError } from "./errors.js";
+import { addDeadline, writeCall } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
 import { Listener } from "./listener.js";
 import { INTERNAL, refusal } from "./outbox.js";
@@ -14,9 +16,9 @@ export const ENVELOPE = '"binary":"/2V4b3NwaGVyZQ';
 export const NOTICE_PREFIX = "ask:0000000000000000.";
 export const NO_CHANNELS = "the node is of an earlier version, which has no channels";
 
-// The initial timeout of a request, and the longest backoff before the next one.
+// The initial timeout of a request, and the timeout after which a withdrawal is repeated.
 const REQUEST_TIMEOUT_MS = 30_000;
-const LONGEST_RETRY_MS = 5000;
+const WITHDRAWAL_TIMEOUT_MS = 10_000;
 // How many channels are remembered, and how many one request subscribes to.
 const CHANNELS_LIMIT = 256;
 const REQUEST_CHANNELS = 32;
@@ -30,7 +32,14 @@ export class Channels {
   /** @type {Map<string, Channel>} */
   #all = new Map();
   #postman;
+  /** @type {WeakSet<Channel>} The channels for which the node has a queue of their own. */
+  #apart = new WeakSet();
+  /** @type {WeakMap<Channel, MissingChannel>} */
+  #missing = new WeakMap();
+  /** @type {WeakMap<Channel, number>} When each channel was last in a request. */
+  #askedAt = new WeakMap();
   #isBusy = false;
+  /** How many requests in a row have had no answer. */
   #failures = 0;
   #retry = undefined;
   #timeout = new AdaptiveTimeout(REQUEST_TIMEOUT_MS);
@@ -80,7 +89,8 @@ export class Channels {
     const write = (message, send) => {
       try {
         this.#checkWritable(channel, listener);
-        return send(wrap(message), { subscription: { channel, listener }, shown: message, change: isRaw ? { topic: name, text: message } : undefined });
+        const asChange = isRaw && { change: { topic: name, text: message }, withDeadline: deadlineIn(name, message) };
+        return send(wrap(message), { subscription: { channel, listener }, shown: message, ...asChange });
       } catch (error) {
         return refusal(error);
       }
@@ -116,6 +126,16 @@ export class Channels {
     return this.#all.get(name)?.isJoining ?? false;
   }
 
+  /** @type {(name: string | undefined) => boolean} Returns true if the client's node has a queue for this channel. */
+  isApart(name) {
+    return this.#postman.questions.nodeClock.isKnown && this.#apart.has(this.#all.get(name));
+  }
+
+  /** @type {(keys: string[]) => Promise<unknown>} Resolves once each of these calls has begun, or never will. */
+  withdraw(keys) {
+    return this.#askNode({ withdraw: keys }, WITHDRAWAL_TIMEOUT_MS);
+  }
+
   /**
    * Sends an empty request, to test whether the node answers.
    * @returns {Promise<unknown>}
@@ -142,6 +162,7 @@ export class Channels {
       const { topic, error, refused, failed, renew } = outcome;
       const channel = this.#all.get(topic);
       const pushed = failed && readMessage(failed);
+      if (channel !== undefined && !renew && error !== undefined) this.#recordOutcome(channel, outcome, null);
       if (renew) this.#postman.client.onCredentialStale();
       else if (error !== undefined) channel?.revoke(readRefusal(error, outcome));
       else if (refused !== undefined && channel?.listeners.length) this.#fail(channel, readRefusal(refused, failed ?? outcome), pushed);
@@ -154,6 +175,18 @@ export class Channels {
   reopen() {
     for (const channel of this.#all.values()) channel.reopen();
     this.#postman.questions.fail(new ConnectionError("the session has changed"), ({ shown }) => shown === INTERNAL);
+    this.sync();
+  }
+
+  /** Handles a gap in the session's own topic, which carries the node's answers. */
+  handleLostAnswers() {
+    this.reopen();
+    this.#postman.outbox.freePlaces();
+  }
+
+  /** Handles a connection, whose node may have the channels that others have lacked. */
+  handleOpen() {
+    for (const channel of [...this.#all.values()]) this.#missing.get(channel)?.check();
     this.sync();
   }
 
@@ -230,13 +263,14 @@ export class Channels {
     }
   }
 
-  /** @type {(subscription: import("./outbox.js").PendingSubscription, name: string, data: any, options?: { timeout?: number }) => Promise<any>} */
-  async #call(subscription, name, data, { timeout } = {}) {
+  /** @type {(subscription: import("./outbox.js").PendingSubscription, name: string, data: any, own?: object) => Promise<any>} */
+  async #call(subscription, name, data, own = {}) {
     const { channel, listener } = subscription;
     const text = writeCall(name, data);
     if (listener.phase === "ended") throw listener.why;
     this.#checkWritable(channel, listener);
-    const answer = await this.#postman.questions.ask(encodeChannelMessage(channel.name, text), timeout, { subscription, shown: text, isCall: true });
+    const options = { subscription, shown: text, isCall: true, withDeadline: deadlineIn(channel.name, text) };
+    const answer = await this.#postman.questions.ask(encodeChannelMessage(channel.name, text), own, options);
     return parseOrText(answer) ?? null;
   }
 
@@ -284,10 +318,12 @@ export class Channels {
     const all = [...this.#all.values()];
     // Near the limit of a session, channels that only linger make room.
     if (all.filter(({ isIdle, isLeaving }) => !isIdle && !isLeaving).length > LINGERING_LIMIT) all.forEach((channel) => channel.stopLingering());
-    const joining = nextToJoin(all).slice(0, REQUEST_CHANNELS);
+    const joining = this.#nextToJoin(all);
     const leaving = all.filter(({ isLeaving }) => isLeaving).slice(0, 128);
     if (!postman.isOpen || postman.lacksChannels || joining.length + leaving.length === 0) {
       this.#isBusy = false;
+      const retryAt = Math.min(...all.filter(({ isDue }) => isDue).map(({ guardFailures }) => guardFailures.retryAt));
+      if (postman.isOpen && Number.isFinite(retryAt)) this.#syncIn(Math.ceil(retryAt - now()));
       // The channels wait for another node.
       for (const channel of postman.isOpen ? joining : []) {
         postman.outbox.reject(({ subscription }) => subscription?.channel === channel, this.oldNodeError());
@@ -295,9 +331,10 @@ export class Channels {
       }
       return;
     }
-    const { session } = postman;
+    const { session, node } = postman;
     const asked = joining.flatMap((channel) => channel.requestEntries(session).map((entry) => ({ channel, entry }))).slice(0, 128);
-    let needs = ["wait"];
+    for (const { channel } of asked) this.#askedAt.set(channel, now());
+    let needs = [];
     this.#unreplicated = { key: postman.questions.nextKey, at: now() };
     postman.save();
     try {
@@ -305,20 +342,63 @@ export class Channels {
       this.#answeredAt = now();
       if (postman.session === session) leaving.forEach((channel) => channel.handleLeft());
       needs = asked.map(({ channel, entry }, at) => {
+        this.#recordOutcome(channel, outcomes[at], postman.node === node ? node : null);
         const need = channel.handleOutcome(entry, outcomes[at]);
-        if (need === "wait" && this.#failures === 5 && !channel.guardFailures.isFailing) this.#fail(channel, new ConnectionError(`${channel.name}: ${outcomes[at].error}; trying again`));
+        if (need === "wait" && channel.guardFailures.count === 6 && !channel.guardFailures.isFailing) this.#fail(channel, new ConnectionError(`${channel.name}: ${outcomes[at].error}; trying again`));
         return need;
       });
+      this.#failures = 0;
     } catch (error) {
+      this.#failures += 1;
       // Otherwise the session has changed, or its node is an old one.
       if (error instanceof TimeoutError && postman.isOpen) joining.forEach((channel) => this.#fail(channel, new TimeoutError(`${channel.name}: ${error.message}; trying again`)));
     }
     postman.save();
     this.#isBusy = false;
-    this.#failures = needs.length > 0 && needs.every((need) => need === "wait") ? this.#failures + 1 : 0;
     if (needs.includes("renew")) postman.client.onCredentialStale();
-    if (!needs.includes("wait")) this.sync();
-    else if (this.#closed === null) this.#retry = setTimeout(() => this.sync(), Math.min(LONGEST_RETRY_MS, 25 * 2 ** this.#failures));
+    if (this.#failures === 0) this.sync();
+    else if (this.#closed === null) this.#syncIn(retryPauseMs(this.#failures));
+  }
+
+  /** @param {number} ms */
+  #syncIn(ms) {
+    this.#retry = setTimeout(() => this.sync(), ms);
+  }
+
+  /** @type {(all: Channel[]) => Channel[]} Returns the channels of the next request: those that have waited longest. */
+  #nextToJoin(all) {
+    let due = all.filter(({ isDue, guardFailures }) => isDue && guardFailures.retryAt <= now());
+    // A node of an earlier version answers only when all guards have, and one that fails may take seconds.
+    if (!this.#postman.questions.nodeClock.isKnown && due.some(({ guardFailures }) => guardFailures.count === 0)) {
+      due = due.filter(({ guardFailures }) => !guardFailures.isFailing);
+    }
+    const askedAt = (/** @type {Channel} */ channel) => this.#askedAt.get(channel) ?? -1;
+    return due.sort((one, other) => askedAt(one) - askedAt(other)).slice(0, REQUEST_CHANNELS);
+  }
+
+  /**
+   * Records whether the node has a channel, and a queue for it.
+   * @param {Channel} channel
+   * @param {any} outcome
+   * @param {string | null} node The node that has decided, if that is known.
+   */
+  #recordOutcome(channel, { position, apart, error, code, again }, node) {
+    const postman = this.#postman;
+    if (apart) this.#apart.add(channel);
+    else if (position !== undefined) this.#apart.delete(channel);
+    if (again) return;
+    if (isMissingChannel({ code, message: error })) {
+      const currentNode = () => (postman.isOpen ? postman.node : null);
+      const missing = this.#missing.get(channel) ?? new MissingChannel(currentNode, () => {
+        channel.resubscribeEnded();
+        this.sync();
+      });
+      this.#missing.set(channel, missing);
+      missing.handleRefusal(node);
+    } else {
+      this.#missing.get(channel)?.stop();
+      this.#missing.delete(channel);
+    }
   }
 
   /** @type {(channel: Channel, listener: Listener, options?: { limit?: number, before?: string }) => Promise<any>} */
@@ -327,7 +407,7 @@ export class Channels {
     // The listener's own `onMessage` may call this, and `ready` waits for that callback. So wait only if there is no start yet.
     if (listener.start === null || listener.phase === "ended") await this.#untilReady(listener);
     const read = async (/** @type {string} */ end) => {
-      for (let wait = 100; ; wait *= 2) {
+      for (let wait = 100; ;) {
         const [outcome] = await this.#sendRequest({ subscribe: [{ topic: channel.name, history: limit, before: end }] }).catch((why) => {
           if (why instanceof TimeoutError || why instanceof Refusal || this.#closed !== null || this.#postman.lacksChannels) throw why;
           // The session or the credential has changed. The listener notices if the user has changed too.
@@ -336,10 +416,13 @@ export class Channels {
         const { error, again, renew, refused, history, code } = outcome;
         if (refused !== undefined) listener.fail(new Refusal(refused));
         if (history !== undefined) return history;
+        // The guard still runs.
+        if (again && error === undefined) continue;
         if (renew && wait === 100) this.#postman.client.onCredentialStale();
         else if (!again) throw readRefusal(error, outcome);
         else if (wait > LONGEST_RETRY_MS) throw code === undefined ? new ConnectionError(error) : readRefusal(error, { ...outcome, temporary: true });
         await sleep(wait);
+        wait *= 2;
       }
     };
     if (before !== undefined) return listener.readOlder(read, before);
@@ -376,7 +459,8 @@ export class Channels {
 
   /** @type {(request: object, timeoutMs: number) => Promise<string>} */
   #askNode(request, timeoutMs) {
-    return this.#postman.questions.ask(encodeEnvelope(`r${JSON.stringify(request)}`), timeoutMs, { shown: INTERNAL, overtakes: true });
+    const envelope = encodeEnvelope(`r${JSON.stringify(request)}`);
+    return this.#postman.questions.ask(envelope, { timeout: timeoutMs }, { shown: INTERNAL, overtakes: true });
   }
 
   /** @type {(channel: Channel, error: Error, pushed?: string | Uint8Array) => void} */
@@ -385,13 +469,9 @@ export class Channels {
   }
 }
 
-/**
- * Returns the channels of the next request. A failing guard may take seconds, so it shares no request with a channel that may succeed.
- * @type {(all: Channel[]) => Channel[]}
- */
-function nextToJoin(all) {
-  const due = all.filter(({ isDue }) => isDue);
-  return due.every(({ guardFailures }) => guardFailures.isDeferred) ? due : due.filter(({ guardFailures }) => !guardFailures.isFailing);
+/** @type {(name: string, text: string) => (until: number) => Uint8Array} Returns the `withDeadline` of a call. */
+function deadlineIn(name, text) {
+  return (until) => encodeChannelMessage(name, addDeadline(text, until));
 }
 
 /** @type {(topic: string) => string} Returns the name of the channel that has this topic. */

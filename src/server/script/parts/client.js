@@ -13,6 +13,7 @@ import { partsOf, toHttpUrl, topicOf, withQuery } from "./address.js";
 import { HttpReader } from "./client/http-reader.js";
 import { IdentityCheck } from "./client/identity-check.js";
 import { HEARTBEAT_S, Liveness, TEST_AFTER_MS } from "./client/liveness.js";
+import { PageExit } from "./client/page-exit.js";
 import { Persistence } from "./client/persistence.js";
 import { Phase } from "./client/phase.js";
 import { Renewal } from "./client/renewal.js";
@@ -22,7 +23,7 @@ import { Dialer } from "./dialing.js";
 import { STABLE_MS } from "./dialing/fallback.js";
 import { ProbeRace } from "./dialing/probe-race.js";
 import { ConnectionError, Outage, RANK, TimeoutError } from "./errors.js";
-import { closedWith, HTTP_TIMEOUT_MS, readPage, readState, request, sendCloseBeacon, unreachable } from "./http.js";
+import { closedWith, HTTP_TIMEOUT_MS, readPage, readState, request, sendBeacon, unreachable } from "./http.js";
 import { encodeWatchList, Postman, VERSION } from "./postman.js";
 import { FollowedStates } from "./state.js";
 import { chooseTransports, TRANSPORTS } from "./transports.js";
@@ -34,6 +35,8 @@ const CONNECT_TIMEOUT_MS = 15_000;
 const SHORT_WAIT_MS = 100;
 // How long an abandoned request may still reach a node, and take the session from the next connection.
 const LATE_REQUEST_MS = 30_000;
+// A browser may cut the connection of a page that is left before it tells the page. So a loss this recent is no outage.
+const CUT_BEFORE_EXIT_MS = 1000;
 // How long after a long transfer the client may switch to a better transport.
 const QUIET_BEFORE_UPGRADE_MS = 5000;
 // How many rounds of attempts may fail before `onError` is called: about 5 s if the state already shows the outage.
@@ -67,9 +70,12 @@ export class Client {
   #lastOpen = null;
   /** When the client last abandoned a connection that was not known to be broken. */
   #abandonedAt = -Infinity;
+  /** When the connection last broke, unless the user may have changed since. */
+  #cutAt = -Infinity;
   #outage = new Outage((error) => this.#postman.fail(error));
   #unlisten = () => {};
   #renewal = new Renewal();
+  #pageExit = new PageExit((mayReturn) => this.#handlePageExit(mayReturn));
 
   /**
    * @param {string | string[]} urls
@@ -162,6 +168,7 @@ export class Client {
     const { name, connection } = this.#phase;
     if (name === "closed") return Promise.resolve();
     const renewed = this.#renewal.wait();
+    this.#cutAt = -Infinity;
     this.#confirm();
     if (forget) connection?.close(1000);
     // A new cookie may not reach a learned node.
@@ -182,11 +189,20 @@ export class Client {
     await this.#updatePresence();
   }
 
-  /** Ends the session. Rejects the pushes that are not acknowledged. */
+  /** Ends the session. The pushes that are not acknowledged reject, but still go out if they can. */
   close() {
     if (this.#phase.name === "closed") return;
-    this.#postman.outbox.releaseAdopted();
-    this.#end("closed", new ConnectionError("the client was closed"));
+    const { outbox, isOpen, session } = this.#postman;
+    outbox.releaseAdopted();
+    // The application may close its client in `pagehide`.
+    if (!isOpen) this.#sendBeforeExit(true);
+    const frames = isOpen ? outbox.transmitLast(session, true) : [];
+    this.#end("closed", new ConnectionError("the client was closed"), { frames });
+  }
+
+  /** Keeps Vue from wrapping the client in a proxy, which would lack the private fields. */
+  get [Symbol.toStringTag]() {
+    return "ExosphereClient";
   }
 
   get state() {
@@ -254,8 +270,11 @@ export class Client {
       // A node on the same machine can still be reached.
       offline: () => (this.#state === "reconnecting" ? this.#setState("offline") : this.#liveness.scheduleTest(0)),
       pageshow: ({ persisted }) => (persisted ? this.#restore() : this.#wake()),
-      pagehide: ({ persisted }) => this.#handlePageHide(persisted),
-      visibilitychange: () => (this.#confirm(), globalThis.document?.hidden || this.#wake()),
+      visibilitychange: () => {
+        this.#confirm();
+        if (globalThis.document?.hidden) this.#pageExit.moveLast();
+        else this.#wake();
+      },
     });
     this.#outage.end();
     const phase = this.#enter("restoring");
@@ -267,6 +286,7 @@ export class Client {
   async #restore() {
     const phase = this.#enter("restoring");
     const { persist } = this.#options;
+    this.#pageExit.start();
     this.#race.stop();
     if (persist !== undefined) await this.#persistence.acquire(persist, topicOf(this.url));
     // A page that the user has left meanwhile begins again when it is shown.
@@ -277,19 +297,36 @@ export class Client {
    * Saves or ends the session when the user leaves the page.
    * @param {boolean} mayReturn
    */
-  #handlePageHide(mayReturn) {
+  #handlePageExit(mayReturn) {
+    const { needsBeacon } = this.#sendBeforeExit(this.#persistence.storage === null);
     this.#confirm();
     // A browser may leave the connection of a cached page open. Its user would then count as present.
     if (mayReturn) this.#enter("restoring");
     this.#postman.save();
     // The next page of this tab continues the tab store.
     if (mayReturn) this.#persistence.storage?.release();
-    if (mayReturn || this.#persistence.storage !== null) return;
+    // A close could overtake the beacon, so that session is left to expire.
+    if (mayReturn || needsBeacon || this.#persistence.storage !== null) return;
     // Without `persist`, no later page load could resume the session. Some browsers have closed the connection by now.
     const wasOpen = this.#phase.connection?.isOpen;
     this.#phase.connection?.close(1000);
     if (wasOpen || this.#lastOpen === null || this.session === null) return;
-    sendCloseBeacon(this.#lastOpen.address({ "X-Atmosphere-Transport": "close" }), this.#lastOpen.credentials);
+    sendBeacon(this.#lastOpen.address({ "X-Atmosphere-Transport": "close" }), this.#lastOpen.credentials);
+  }
+
+  /**
+   * Sends the pushes of a page that is left, if it was connected until then.
+   * @param {boolean} isLast False if a later page sends the calls that wait.
+   * @returns {{ needsBeacon: boolean }}
+   */
+  #sendBeforeExit(isLast) {
+    const { outbox, isOpen, session } = this.#postman;
+    const frames = isOpen || now() - this.#cutAt < CUT_BEFORE_EXIT_MS ? outbox.transmitLast(session, isLast) : [];
+    // A browser still sends what an open WebSocket has taken, but aborts the page's requests.
+    const hasSocket = isOpen && this.transport === "websocket" && this.#phase.connection?.isOpen;
+    const needsBeacon = frames.length > 0 && !hasSocket;
+    if (needsBeacon) sendBeacon(this.#lastOpen.address({}), this.#lastOpen.credentials, frames);
+    return { needsBeacon };
   }
 
   /** Gets the application's parameters, and then dials. */
@@ -348,7 +385,10 @@ export class Client {
     });
     try {
       phase.connection = TRANSPORTS[transport].open(address, {
-        onData: () => this.#liveness.handleData(),
+        onData: () => {
+          this.#liveness.handleData();
+          this.#pageExit.moveLast();
+        },
         onPosted: () => (this.#liveness.handlePosted(), this.#singleUse.handleAccepted()),
         isSettled: (key) => postman.outbox.isSettled(key),
         receive: (text) => this.#receive(text),
@@ -504,6 +544,7 @@ export class Client {
     const loss = name === "open" ? this.#singleUse.handleLoss(cause, now() - since) : cause;
     const isSingleUse = name === "open" && this.#singleUse.isDetected;
     const { code, reason, status, refusal } = loss;
+    if (name === "open") this.#cutAt = (code ?? status) === undefined ? now() : -Infinity;
     const [dialer, postman] = [this.#dialer, this.#postman];
     const { url, isUnverified } = dialer;
     if (FINAL_CLOSE_CODES.includes(code) && !isUnverified) {
@@ -512,7 +553,7 @@ export class Client {
       const drained = postman.drain();
       // A listener may have closed or renewed the client.
       if (this.#phase !== last) return;
-      this.#end("ended", why, drained);
+      this.#end("ended", why, { drained });
       if (postman.callbacks("onState").length === 0) postman.fail(why);
       return;
     }
@@ -581,13 +622,14 @@ export class Client {
     if (this.#phase.connection?.sendHeartbeat !== undefined) this.#postman.confirmNow();
   }
 
-  /** @type {(name: "ended" | "closed", why: Error, drained?: Promise<unknown>) => void} */
-  #end(name, why, drained) {
+  /** @type {(name: "ended" | "closed", why: Error, last: { drained?: Promise<any>, frames?: string[] }) => void} */
+  #end(name, why, { drained, frames }) {
     this.#confirm();
-    this.#phase.connection?.close(1000);
+    this.#phase.connection?.close(1000, frames);
     const phase = this.#enter(name);
     this.#race.stop();
     this.#unlisten();
+    this.#pageExit.stop();
     this.#renewal.finish();
     this.#outage.error = why;
     this.#persistence.release();

@@ -29,6 +29,11 @@ export function readRefusal(reason, { temporary, code, data } = {}) {
   return new Refusal(reason, { temporary, code, data });
 }
 
+/** @type {(error: any) => boolean} Returns true for the refusal of a node that lacks a channel. Another may have it. */
+export function isMissingChannel(error) {
+  return error?.code === "not_found" && error.message === "there is no such channel";
+}
+
 /** No answer came in time. */
 export class TimeoutError extends Error {
   name = /** @type {const} */ ("TimeoutError");

@@ -106,6 +106,12 @@ export function writeCall(name, data) {
   return JSON.stringify([name, data]);
 }
 
+/** @type {(text: string, until: number) => string} Adds a deadline to a call. Returns any other text as it is. */
+export function addDeadline(text, until) {
+  const call = eventOf(parseOrText(text));
+  return call === null ? text : JSON.stringify([call.name, call.data, { until }]);
+}
+
 /**
  * Calls all callbacks, even if one throws. Returns a promise if any of them does.
  * @param {(Function | undefined)[]} callbacks

@@ -1,7 +1,7 @@
 // HTTP requests. `request` makes each of them, and says what a failure means for the connection.
 
 import { isCrossOrigin, originOf, partsOf } from "./address.js";
-import { MS_PER_CHARACTER, parseOrText, sleep } from "./common.js";
+import { MS_PER_CHARACTER, parseOrText, sleep, toUtf8 } from "./common.js";
 import { ConnectionError, Refusal } from "./errors.js";
 
 // How long a request may show no progress. A node gives a guard 10 s, and the storing of a push as much.
@@ -11,6 +11,11 @@ const LONGEST_RETRY_AFTER_MS = 3_600_000;
 const LONGEST_PAGE_WAIT_MS = 30_000;
 // How many repeats of an unanswered request have the same wait, before that begins to double.
 const EVEN_REPEATS = 3;
+// How many bytes a browser posts for a page that is left, less a share for the page's own beacons.
+const BEACON_BYTES = 60_000;
+// How many POSTs a closed client makes for its last pushes, and its pause after one that stores none.
+const LAST_POSTS = 8;
+const LAST_POST_PAUSE_MS = 200;
 
 // The close code for each HTTP status of a node.
 const CODE_OF = { 400: 1002, 403: 4403, 410: 1000, 503: 1001 };
@@ -84,12 +89,37 @@ export function firstAnswer(attempt, firstWaitMs) {
 }
 
 /**
- * Sends an empty POST that completes even if the user leaves the page.
- * @type {(url: string, credentials: RequestCredentials | undefined) => void}
+ * Sends a POST that completes even if the user leaves the page, with as many of the first frames as fit.
+ * @type {(url: string, credentials: RequestCredentials | undefined, frames?: string[]) => void}
  */
-export function sendCloseBeacon(url, credentials) {
+export function sendBeacon(url, credentials, frames = []) {
+  const body = framesOfBeacon(frames).join("\n") || undefined;
   // Not all browsers complete a `fetch` of such a page.
-  if (!globalThis.navigator?.sendBeacon?.(url)) request(url, { method: "POST", keepalive: true, credentials });
+  const isQueued = globalThis.navigator?.sendBeacon?.(url, body);
+  if (!isQueued) request(url, { method: "POST", body, keepalive: true, credentials });
+}
+
+/**
+ * Posts the last pushes of a client that is closed. The first POST completes even if the user leaves the page.
+ * @type {(url: string, frames: string[], options: RequestOptions) => Promise<void>}
+ */
+export async function postLast(url, frames, options) {
+  let left = frames;
+  for (let posts = 0; posts < LAST_POSTS && left.length > 0; posts += 1) {
+    const batch = framesOfBeacon(left).join("\n");
+    const keepalive = posts === 0 && batch !== "";
+    const answer = await request(url, { ...options, method: "POST", body: batch || left[0], keepalive });
+    if (answer.ok) left = left.slice(answer.text.split("\n").filter(Boolean).length);
+    else if (answer.endsConnection || answer.status < 500) return;
+    else await sleep(LAST_POST_PAUSE_MS);
+  }
+}
+
+/** @type {(frames: string[]) => string[]} */
+function framesOfBeacon(frames) {
+  let bytes = 0;
+  const end = frames.findIndex((frame) => (bytes += toUtf8(frame).length + 1) > BEACON_BYTES);
+  return end < 0 ? frames : frames.slice(0, end);
 }
 
 /** @type {(url: string) => string} Returns the message for a network error. A browser does not reveal whether the cause was CORS. */

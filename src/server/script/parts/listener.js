@@ -10,7 +10,7 @@
 // An ended listener first drains: it gets the events that have reached the page, and only then reports its end.
 
 import { Deferred, readMessage } from "./common.js";
-import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
+import { ConnectionError, isMissingChannel, Refusal, TimeoutError } from "./errors.js";
 import { allOf, callEach, EventListeners, logError, readEvent } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
 import { CALLBACK_LIMIT_MS, ListenerQueue } from "./listener/queue.js";
@@ -35,6 +35,8 @@ export class Listener {
   state = "subscribing";
   /** @type {Error | undefined} The error with which the listener last ended. */
   why = undefined;
+  /** True if it last ended because the node lacks its channel. Further nodes that lack it are not reported. */
+  #wasMissing = false;
   /** @type {import("./channel.js").ReadOffset | null} Where the listener has stopped, while it is not in its channel. */
   offset = null;
   duplicates = new DuplicateFilter();
@@ -218,8 +220,10 @@ export class Listener {
   /** @param {Error} why */
   end(why) {
     const isRefused = why instanceof Refusal;
+    const isRepeat = this.#wasMissing && isMissingChannel(why);
+    this.#wasMissing = isMissingChannel(why);
     this.ready.reject(why);
-    if (isRefused && this.options.onState === undefined) this.fail(why);
+    if (isRefused && !isRepeat && this.options.onState === undefined) this.fail(why);
     this.setState(isRefused ? "refused" : "closed", why);
   }
 
@@ -247,6 +251,7 @@ export class Listener {
   setState(state, why) {
     if (this.state === state || this.phase === "gone") return;
     if (state === "subscribing") this.ready = new Deferred();
+    if (state === "subscribed") this.#wasMissing = false;
     this.state = state;
     this.emit("onState", state, why);
   }

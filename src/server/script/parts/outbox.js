@@ -1,19 +1,19 @@
-// Outgoing messages: pushes until they are acknowledged, and questions until they are answered.
+// Outgoing messages, until they are acknowledged.
 
 import { decodeEnvelope } from "./channels.js";
-import { bodyOf, Deferred, isTooLong, MS_PER_CHARACTER, now, randomId, readMessage, setLongTimeout } from "./common.js";
-import { readRefusal, Refusal, TimeoutError } from "./errors.js";
+import { bodyOf, Deferred, isTooLong, MS_PER_CHARACTER, now, randomId, readMessage } from "./common.js";
+import { readRefusal, Refusal } from "./errors.js";
+import { readEvent } from "./events.js";
 import { CurrentUser } from "./current-user.js";
+import { SendWindow } from "./outbox/window.js";
 import { byTime } from "./storage/store.js";
 
-// How many pushes are sent before the first is acknowledged. A node accepts twice as many.
-const WINDOW = 32;
-// How many pushes may wait. Further ones are rejected.
+// How many pushes may wait. Further ones are rejected, unless their channel has few: then the limit is twice as high.
 const PUSHES_LIMIT = 10_000;
+const FEW_PUSHES = 1000;
 // How many earlier sessions a push names.
 const EARLIER_LIMIT = 8;
 
-const ANSWER_LIMIT_MS = 30_000;
 const ACK_INTERVAL_MS = 5000;
 const LONGEST_ACK_INTERVAL_MS = 60_000;
 // Pushes that may take longer than this on a slow network count as an upload.
@@ -26,14 +26,15 @@ export const INTERNAL = Symbol("silent");
  * @typedef {object} PushOptions
  * @property {string} [name] The key of a question or an answer. Other pushes are numbered.
  * @property {{ topic: string, text: string }} [change] The change of a shared state.
- * @property {boolean} [isCall] True for a question that waits while the client is offline, as a change does.
+ * @property {boolean} [isCall] True for a question that has an order only within its channel.
+ * @property {() => any} [finalMessage] Called before the push is first sent. May return another message.
  * @property {boolean} [isPersistent] True for a question that is stored for the next page, as a push is.
  * @property {any} [shown] What callbacks get as the message.
  * @property {import("./current-user.js").Author} [author]
  * @property {PendingSubscription} [subscription]
  * @property {boolean} [overtakes] True for a push that no handler receives. It does not wait for pending subscriptions.
  *
- * @typedef {object} PendingSubscription Holds back a push, and so all later ones, until the node has accepted or refused its listener.
+ * @typedef {object} PendingSubscription Holds back a push until the node has accepted or refused its listener.
  * @property {import("./channel.js").Channel} channel
  * @property {import("./listener.js").Listener} listener
  *
@@ -41,6 +42,7 @@ export const INTERNAL = Symbol("silent");
  * @property {import("./common.js").TransferProgress} progress
  * @property {() => string | null} session Returns the session, if the client is connected.
  * @property {(topic: string | undefined) => boolean} isJoining
+ * @property {(topic: string | undefined) => boolean} isApart Returns true if the node has a queue for this channel.
  * @property {(text: string, key: string) => boolean} trySend
  * @property {(since: number) => void} onAckOverdue Called if a push that was sent at `since` is not acknowledged in time.
  * @property {(name: string, push: any) => void} emit
@@ -48,10 +50,19 @@ export const INTERNAL = Symbol("silent");
 
 /** The pushes that are not acknowledged, in the order in which the application has made them. */
 export class Outbox {
-  pushes = [];
-  /** The pushes that wait for a subscription, or behind one that does. They get their final keys when released, because keys are acknowledged in order. */
-  #held = [];
-  /** The random run id and the last number, for final keys and for the provisional keys of held pushes. */
+  #all = [];
+  /** The pushes that may be on their way. */
+  #window = [];
+  #sendWindow = new SendWindow({
+    isSent: (push) => push.connectionId === this.#connectionId,
+    isCall: (push) => push.isCall || (push.isQuestion && this.#hooks.isApart(push.topic)),
+    awaitsChannel: (push) => this.#awaitsChannel(push),
+  });
+
+  /**
+   * The random run id and the last number, for final and for provisional keys. A numbered push gets its final key once
+   * neither it nor an earlier one waits for a subscription, because keys are acknowledged in order.
+   */
   #runs = { open: { id: randomId(), number: 0 }, held: { id: randomId(), number: 0 } };
   #interval;
   #currentUser;
@@ -100,32 +111,35 @@ export class Outbox {
    */
   idleMs(countsUploads) {
     // A POST shows no progress, so an upload counts until it is late.
-    const isUploading = this.pushes.slice(0, WINDOW).some(({ transferMs, arrivesAt }) => transferMs > UPLOAD_MS && now() < arrivesAt);
+    const isUploading = this.#window.some(({ transferMs, arrivesAt }) => transferMs > UPLOAD_MS && now() < arrivesAt);
     return countsUploads && isUploading ? 0 : now() - Math.max(this.#hooks.progress.at, countsUploads ? this.#uploadedAt : -Infinity);
   }
 
   /** @type {(message: any, options: PushOptions) => Promise<any>} Queues a message for the handler. */
-  push(message, { name, shown = message, author = this.author, subscription, change, overtakes, isPersistent }) {
+  push(message, { shown = message, author = this.author, ...options }) {
+    const { name, subscription } = options;
+    const topic = subscription?.channel.name;
     if (this.#closed !== null) return refusal(this.#closed);
-    if (this.pushes.length + (overtakes ? 0 : this.#held.length) >= PUSHES_LIMIT) {
+    if (shown !== INTERNAL && !this.#hasRoom(topic)) {
       return refusal(new Error(`${PUSHES_LIMIT} pushes are pending; try again later`));
     }
-    let body;
+    let textOf;
     try {
-      body = JSON.stringify(bodyOf(message)).slice(1);
+      textOf = frameWriter(message);
     } catch (error) {
       return refusal(error);
     }
-    const textOf = (/** @type {string} */ key) => `{"id":${JSON.stringify(key)},${body}`;
-    if (isTooLong(textOf(name ?? `${this.#runs.open.id}.${this.#runs.open.number + 1}`))) return refusal(new Refusal("the message is longer than a node accepts", { code: "too_large" }));
-    this.#time = Math.max(this.#time, Date.now());
-    const push = { ...newPush(name, shown, "", author), time: this.#time, topic: subscription?.channel.name, change, subscription, overtakes, isPersistent, name, textOf };
-    if (overtakes) this.#held.unshift(push);
-    else this.#held.push(push);
+    const push = Object.assign(newPush(name, shown, "", author), options, { topic, textOf });
+    this.#assignKey(push, this.#runs.held);
+    if (isTooLong(push.text)) {
+      return refusal(new Refusal("the message is longer than a node accepts", { code: "too_large" }));
+    }
+    push.time = this.#time = Math.max(this.#time, Date.now());
+    this.#all.push(push);
     // The push can be released now only if the node has already accepted or refused its listener.
     if (subscription !== undefined && !["new", "behind"].includes(subscription.listener.phase)) subscription.channel.flush();
-    this.transmit();
-    if (this.#held.includes(push)) this.#persist(this.#assignKey(push, this.#runs.held));
+    else this.transmit();
+    if (push.order === undefined && this.#all.lastIndexOf(push) >= 0) this.#persist(push);
     // An application that ignores the promise learns of failures by `onAckFailed`.
     return push.outcome.promise;
   }
@@ -135,38 +149,72 @@ export class Outbox {
    * @param {(push: any) => boolean} matches
    */
   release(matches) {
-    for (const push of this.#held.filter(matches)) push.subscription = undefined;
+    for (const push of this.#all) if (push.subscription !== undefined && matches(push)) push.subscription = undefined;
     this.transmit();
   }
 
-  /** Sends what was not yet sent on this connection, up to the window's size and the first pending subscription. */
-  transmit(connectionId = this.#connectionId) {
+  /** Sends what was not yet sent on this connection, as far as the window allows. */
+  transmit(connectionId = this.#connectionId, session = this.#hooks.session()) {
     this.#connectionId = connectionId;
     const changed = new Set();
-    while (this.#held.length > 0 && this.#held[0].subscription === undefined) {
-      const push = this.#assignKey(this.#held.shift(), this.#runs.open);
-      this.pushes.push(push);
-      changed.add(push);
+    for (const push of this.#all) {
+      if (push.run !== this.#runs.held || push.name !== undefined) continue;
+      if (push.subscription !== undefined) break;
+      changed.add(this.#assignKey(push, this.#runs.open));
     }
-    const session = this.#hooks.session();
+    this.#window = this.#sendWindow.choose(this.#all);
+    const chosen = new Set(this.#window);
     let transferMs = 0;
     let isHeldUp = session === null;
-    for (const push of this.#window) {
+    for (const push of this.#all) {
+      if (chosen.size === 0) break;
+      if (!chosen.delete(push)) continue;
       transferMs += push.text.length * MS_PER_CHARACTER;
       push.due ??= now() + this.#interval + transferMs;
       isHeldUp ||= push.author.isUnverified;
       if (isHeldUp || push.connectionId === connectionId) continue;
+      if (push.sentIn === undefined) finishText(push);
       if (push.sentIn !== session) changed.add(Object.assign(push, { was: earlierSessions(push), sentIn: session }));
       if (!this.#trySend(push)) continue;
+      this.#sendWindow.handleSent(push);
       Object.assign(push, { connectionId, sent: now(), transferMs, arrivesAt: now() + transferMs, due: Math.max(push.due, now() + this.#interval + transferMs) });
     }
     for (const push of changed) this.#persist(push);
     this.#setTimer();
   }
 
+  /**
+   * Sends what it can before the connection ends. Returns the frames that the node may still lack.
+   * @param {string | null} session
+   * @param {boolean} isLast False if a later page sends the calls that wait.
+   * @returns {string[]}
+   */
+  transmitLast(session, isLast) {
+    if (session === null) return [];
+    this.#sendWindow.isLast = isLast;
+    this.transmit(this.#connectionId, session);
+    this.#sendWindow.isLast = false;
+    return this.#window.filter(({ sentIn, message }) => sentIn === session && message !== INTERNAL).map(frameOf);
+  }
+
+  /** @param {string[]} [keys] The calls for which no answer is expected any more. Without it, all. */
+  freePlaces(keys) {
+    if (this.#sendWindow.tryFree(keys)) this.transmit();
+  }
+
+  /** @type {(key: string) => boolean} */
+  isInWindow(key) {
+    return this.#window.some((push) => push.key === key);
+  }
+
+  /** @type {(key: string) => boolean} Returns true for a push that no page has ever sent. */
+  isUnsent(key) {
+    return this.#all.some((push) => push.key === key && push.sentIn === undefined);
+  }
+
   /** @type {(key: string) => boolean} Returns true for a question or an answer that need not be sent any more. */
   isSettled(key) {
-    return isNamed(key) && !this.pushes.some((push) => push.key === key);
+    return isNamed(key) && !this.#all.some((push) => push.key === key);
   }
 
   /** @type {(push: any) => any} Returns a push's message for a callback, but only if it is known to be the current user's. */
@@ -176,18 +224,19 @@ export class Outbox {
 
   /** Removes the pushes whose keys match, without settling their promises. */
   forget(matches) {
-    this.#remove(({ key }) => key !== undefined && matches(key));
+    this.#remove(({ key }) => matches(key));
   }
 
   /**
    * Keeps resending an answered question until it is acknowledged: its node may die with the only copy of its events.
-   * Callbacks and later pages do not see it any more.
+   * Callbacks and later pages do not see it any more, and it has no deadline.
    * @param {string} key
    */
   keepAnswered(key) {
-    const push = this.pushes.find((other) => other.key === key);
+    const push = this.#all.find((other) => other.key === key);
     if (push === undefined) return;
     if (push.order !== undefined) this.#store?.remove([push.order]);
+    push.text = push.textOf?.(key) ?? push.text;
     Object.assign(push, { isAnswered: true, message: INTERNAL, isPersistent: false, order: undefined });
   }
 
@@ -199,7 +248,7 @@ export class Outbox {
 
   /** @type {(topic: string, error: Error) => void} Rejects the pushes that wait for the subscription to a channel. */
   rejectWaiting(topic, error) {
-    this.reject((push) => push.topic === topic && (push.subscription !== undefined || this.#waitsForJoin(push)), error);
+    this.reject((push) => push.topic === topic && this.#awaitsChannel(push), error);
   }
 
   /**
@@ -222,11 +271,8 @@ export class Outbox {
   /** Handles an acknowledgement. For a numbered push, it also covers all earlier ones of the same page load. */
   acknowledge({ ack, level, nodes }) {
     const { runId, number } = splitKey(ack);
-    const matches = ({ key = "" }) => {
-      const parts = splitKey(key);
-      return key === ack || (!isNamed(ack) && parts.runId === runId && parts.number <= number);
-    };
-    for (const push of this.#remove(matches)) {
+    const isCovered = ({ key }) => key.startsWith(`${runId}.`) && splitKey(key).number <= number;
+    for (const push of this.#remove(isNamed(ack) ? ({ key }) => key === ack : isCovered)) {
       if (push.transferMs > UPLOAD_MS) this.#uploadedAt = now();
       const acknowledged = { key: push.key, level, nodes };
       push.outcome.resolve(acknowledged);
@@ -270,7 +316,7 @@ export class Outbox {
 
   /** Leaves the pushes of other pages in the store, for the next page. */
   releaseAdopted() {
-    this.pushes = this.pushes.filter(({ isAdopted }) => !isAdopted);
+    this.#all = this.#all.filter(({ isAdopted }) => !isAdopted);
   }
 
   /**
@@ -305,11 +351,12 @@ export class Outbox {
       }
       const message = change?.text ?? decodeEnvelope(readMessage(JSON.parse(text)));
       const push = { ...newPush(key, message, text, CurrentUser.authorOfStored(user)), order, user, topic, change, time, sentIn, was, isAdopted: true, isPersistent: true };
+      push.isCall = push.isQuestion && topic !== undefined && readEvent(message) !== null;
       known.set(key, push);
       adopted.push(push);
       this.#time = Math.max(this.#time, time);
     }
-    this.pushes = [...adopted, ...this.pushes].sort(byTime);
+    this.#all = [...adopted, ...this.#all].sort(byTime);
     return adopted;
   }
 
@@ -324,30 +371,26 @@ export class Outbox {
     this.#closed = null;
   }
 
-  get #all() {
-    return [...this.pushes, ...this.#held];
+  /** @type {(topic: string | undefined) => boolean} */
+  #hasRoom(topic) {
+    const all = this.#all;
+    if (all.length < PUSHES_LIMIT) return true;
+    return all.length < 2 * PUSHES_LIMIT && all.filter((push) => push.topic === topic).length < FEW_PUSHES;
   }
 
-  /** The pushes that may be in flight. In a new session, a push to a channel waits until the node has accepted that channel again. */
-  get #window() {
-    const first = this.pushes.slice(0, WINDOW);
-    const held = first.findIndex((push) => this.#waitsForJoin(push));
-    return held < 0 ? first : this.pushes.filter(({ overtakes }, at) => at < held || overtakes).slice(0, WINDOW);
+  /** @type {(push: any) => boolean} In a new session, a push waits until the node has accepted its channel again. */
+  #awaitsChannel({ connectionId, subscription, topic }) {
+    return connectionId !== this.#connectionId && (subscription !== undefined || this.#hooks.isJoining(topic));
   }
 
   /** @type {(push: any) => boolean} */
-  #waitsForJoin({ connectionId, topic }) {
-    return connectionId !== this.#connectionId && this.#hooks.isJoining(topic);
-  }
-
-  /** @type {(push: any) => boolean} Sends a push with `was`, its earlier sessions. A node does not accept it again if one of those has it. */
-  #trySend({ key, text, was }) {
-    const frame = was === undefined ? text : `${text.slice(0, -1)},"was":${JSON.stringify(was.join(" "))}}`;
-    return this.#hooks.trySend(frame === text || isTooLong(frame) ? text : frame, key);
+  #trySend(push) {
+    return this.#hooks.trySend(frameOf(push), push.key);
   }
 
   /** @type {(push: any, run: { id: string, number: number }) => any} Gives a push its key, and returns the push. */
   #assignKey(push, run) {
+    push.run = run;
     push.key = push.name ?? `${run.id}.${++run.number}`;
     push.text = push.textOf(push.key);
     return push;
@@ -361,12 +404,11 @@ export class Outbox {
     if (this.#store !== null) push.order = this.#store.put({ key, text, user: push.user, topic, path: this.#path, change, time, sentIn, was }, push.order);
   }
 
-  /** Removes the matching pushes from the queues and the store, and returns them. */
+  /** Removes the matching pushes from the queue and the store, and returns them. */
   #remove(matches) {
     const taken = new Set(this.#all.filter(matches));
     if (taken.size === 0) return [];
-    this.pushes = this.pushes.filter((push) => !taken.has(push));
-    this.#held = this.#held.filter((push) => !taken.has(push));
+    this.#all = this.#all.filter((push) => !taken.has(push));
     this.#store?.remove([...taken].map(({ order }) => order).filter((order) => order !== undefined));
     this.transmit();
     return [...taken];
@@ -411,134 +453,31 @@ export class Outbox {
   }
 }
 
-/**
- * The application's questions to the handler, until they are answered. A question is a push with a key of its own.
- * A call or a change without a timeout is kept across a reload. Other questions are not, because only their answers matter.
- */
-export class Questions {
-  #runId = randomId();
-  #number = 0;
-  #outbox;
-  #open = new Map();
-  /** When the oldest call was last answered. The node runs calls one after the other, so the next one began then. */
-  #advancedAt = -Infinity;
-  #isConnected;
-
-  /**
-   * @param {Outbox} outbox
-   * @param {() => boolean} isConnected
-   */
-  constructor(outbox, isConnected) {
-    this.#outbox = outbox;
-    this.#isConnected = isConnected;
-  }
-
-  get isAnyOpen() {
-    return this.#open.size > 0;
-  }
-
-  /** The key of the next question. */
-  get nextKey() {
-    return `ask:${this.#runId}.${this.#number + 1}`;
-  }
-
-  /** @type {(message: any, timeout: number | undefined, options: PushOptions) => Promise<any>} */
-  ask(message, timeout, options) {
-    const key = this.nextKey;
-    this.#number += 1;
-    let ms = timeout;
-    try {
-      ms ??= ANSWER_LIMIT_MS + 1000 * Math.floor((JSON.stringify(bodyOf(message)).length * MS_PER_CHARACTER) / 1000);
-    } catch (error) {
-      return Promise.reject(error);
-    }
-    const waitsOffline = timeout === undefined && (options.isCall || options.change !== undefined);
-    const isDeadline = timeout !== undefined && options.shown !== INTERNAL;
-    return this.#await(key, { ...options, ms, waitsOffline, isDeadline, author: this.#outbox.author }, () => this.#outbox.push(message, { ...options, name: key, isPersistent: waitsOffline }));
-  }
-
-  /** @type {(push: any) => Promise<any>} Waits for the answer to a call or a change of another page. */
-  resume(push) {
-    const { key, author } = push;
-    // The state may contain a change that was sent. Then the page would show it twice.
-    const change = push.sentIn === undefined ? push.change : undefined;
-    return this.#await(key, { change, author, ms: ANSWER_LIMIT_MS, waitsOffline: true }, () => push.outcome.promise);
-  }
-
-  /** @type {(topic: string) => { change: PushOptions["change"], answer: Deferred }[]} */
-  changesOf(topic) {
-    return [...this.#open.values()].filter(({ change }) => change?.topic === topic);
-  }
-
-  /**
-   * Rejects the questions of other users, and gives the rest to the current author.
-   * @type {(isCurrentUser: (author: import("./current-user.js").Author) => boolean, error: Error) => void}
-   */
-  rejectOtherUsers(isCurrentUser, error) {
-    this.fail(error, ({ author }) => !isCurrentUser(author));
-    for (const question of this.#open.values()) question.author = this.#outbox.author;
-  }
-
-  receive(frame) {
-    const { answer, error } = frame;
-    if (answer === this.#oldestCall()) this.#advancedAt = now();
-    this.#settle(answer, error === undefined ? null : readRefusal(error, frame), readMessage(frame));
-  }
-
-  /** @type {(error: Error, matches?: (question: any, key: string) => boolean) => void} Rejects open questions. */
-  fail(error, matches = () => true) {
-    for (const [key, question] of this.#open) if (matches(question, key)) this.#settle(key, error);
-  }
-
-  /**
-   * Registers a question, and times it out. With `waitsOffline`, the time runs only while a node has the question and can answer.
-   * A long transfer or the answer to an earlier call extends the timeout, unless the application has set it as a deadline.
-   * @type {(key: string, question: any, store: () => Promise<any>) => Promise<any>}
-   */
-  #await(key, question, store) {
-    const isRunning = () => !question.waitsOffline || (question.isStored && this.#isConnected());
-    const wait = (ms = question.ms) => {
-      const wasRunning = isRunning();
-      const end = () => {
-        const idleMs = Math.min(now() - this.#advancedAt, this.#outbox.idleMs(!question.isStored && this.#isConnected()));
-        const left = question.isDeadline ? 0 : question.ms - idleMs;
-        if (!wasRunning || !isRunning()) wait();
-        else if (left > 0) wait(Math.ceil(left));
-        else this.#settle(key, new TimeoutError(`no answer came within ${question.ms} ms`));
-      };
-      clearTimeout(question.timer);
-      question.timer = setLongTimeout(end, ms);
-    };
-    question.answer = new Deferred();
-    this.#open.set(key, question);
-    wait();
-    store().then(() => {
-      question.isStored = true;
-      if (!question.isDeadline && this.#open.has(key)) wait();
-    }, (error) => this.#settle(key, error));
-    return question.answer.promise;
-  }
-
-  /** @returns {string | undefined} The key of the first open question that the application has asked. */
-  #oldestCall() {
-    for (const [key, { shown }] of this.#open) if (shown !== INTERNAL) return key;
-    return undefined;
-  }
-
-  #settle(key, error, answer) {
-    const question = this.#open.get(key);
-    if (question === undefined) return;
-    this.#open.delete(key);
-    clearTimeout(question.timer);
-    if (error === null && question.shown !== INTERNAL) this.#outbox.keepAnswered(key);
-    else this.#outbox.forget((other) => other === key);
-    if (error === null) question.answer.resolve(answer);
-    else question.answer.reject(error);
-  }
+function newPush(key, message, text, author) {
+  const sending = { transferMs: 0, arrivesAt: 0, attempts: 0, due: null, connectionId: null, sent: null };
+  const isQuestion = key?.startsWith("ask:") ?? false;
+  return /** @type {any} */ ({ key, message, text, author, isQuestion, outcome: new Deferred(), ...sending });
 }
 
-function newPush(key, message, text, author) {
-  return { key, message, text, author, outcome: new Deferred(), transferMs: 0, arrivesAt: 0, attempts: 0, due: null, connectionId: null, sent: null };
+/** @type {(message: any) => (key: string) => string} Returns a function that writes the frame with a key. */
+function frameWriter(message) {
+  const body = JSON.stringify(bodyOf(message)).slice(1);
+  return (key) => `{"id":${JSON.stringify(key)},${body}`;
+}
+
+/** @param {any} push Gives a push its final message, if it has one that fits. */
+function finishText(push) {
+  const message = push.finalMessage?.();
+  if (message === undefined) return;
+  const text = frameWriter(message)(push.key);
+  if (!isTooLong(text)) push.text = text;
+}
+
+/** @type {(push: any) => string} Adds `was`, the earlier sessions. A node accepts no push that one of those has. */
+function frameOf({ text, was }) {
+  if (was === undefined) return text;
+  const frame = `${text.slice(0, -1)},"was":${JSON.stringify(was.join(" "))}}`;
+  return isTooLong(frame) ? text : frame;
 }
 
 /** @type {(push: any) => string[] | undefined} Returns the sessions that may have a push. The first ones are the likeliest. */

@@ -6,7 +6,8 @@ import { ConnectionError, TimeoutError } from "./errors.js";
 import { allOf, callEach, logError, RemovableWait } from "./events.js";
 import { Confirmer } from "./inbox/confirmer.js";
 import { DuplicateFilter, Inbox } from "./inbox.js";
-import { INTERNAL, isNamed, Outbox, Questions, refusal } from "./outbox.js";
+import { INTERNAL, isNamed, Outbox, refusal } from "./outbox.js";
+import { Questions } from "./outbox/questions.js";
 import { CurrentUser } from "./current-user.js";
 
 export const VERSION = 1;
@@ -90,11 +91,16 @@ export class Postman {
       progress: this.progress,
       session: () => (this.isOpen ? this.session : null),
       isJoining: (topic) => this.isOpen && this.channels.isJoining(topic),
+      isApart: (topic) => this.channels.isApart(topic),
       trySend: (text, key) => this.isOpen && this.client.trySend(text, key),
       onAckOverdue: (since) => this.isOpen && this.client.onAckOverdue(since),
       emit: (name, push) => push.message !== INTERNAL && this.emit(name, push),
     });
-    this.questions = new Questions(this.outbox, () => this.isOpen);
+    this.questions = new Questions(this.outbox, {
+      isConnected: () => this.isOpen,
+      isApart: (topic) => this.channels.isApart(topic),
+      withdraw: (keys) => this.channels.withdraw(keys),
+    });
     this.channels = new Channels(this);
     this.channels.own.watched = options.watch;
   }
@@ -105,9 +111,9 @@ export class Postman {
   }
 
   /** @type {(message: any, askOptions?: { timeout?: number }, options?: import("./outbox.js").PushOptions) => Promise<any>} */
-  ask(message, { timeout } = {}, options = { shown: message }) {
+  ask(message, askOptions = {}, options = { shown: message }) {
     if (this.#isOldNode) return refusal(new Error(OLD_NODE));
-    const answer = this.questions.ask(this.encode(message), timeout, options).then((reply) => this.decode(reply));
+    const answer = this.questions.ask(this.encode(message), askOptions, options).then((reply) => this.decode(reply));
     // The channel's `onError` has a refusal, too.
     if (options.subscription !== undefined) answer.catch(() => {});
     return answer;
@@ -188,7 +194,7 @@ export class Postman {
     else if (frame.id !== undefined || frame.gap !== undefined) {
       const channel = this.channels.of(frame.topic ?? frame.gap);
       // The session's own topic carries the node's answers.
-      if (frame.gap?.startsWith("~")) this.channels.reopen();
+      if (frame.gap?.startsWith("~")) this.channels.handleLostAnswers();
       this.inbox.put(channel, frame);
     } else if (frame.fleeting !== undefined) {
       for (const listener of this.channels.of(frame.fleeting).listeners) listener.handleFleeting(frame);
@@ -301,6 +307,7 @@ export class Postman {
     this.outbox.close(why);
     store?.removePosition();
     this.questions.fail(why);
+    this.questions.handleSessionEnd();
     this.channels.close(why);
   }
 
@@ -419,6 +426,7 @@ export class Postman {
     const { connectionId } = this;
     Object.assign(this, { session, node, user: user ?? this.user, lacksChannels: hello.channels !== true });
     this.#isOldNode = hello.answers !== true;
+    this.questions.handleHello(hello);
     if (!resumed) {
       this.position = this.liveSince = null;
       this.channels.path.duplicates.resetLive();
@@ -447,7 +455,7 @@ export class Postman {
     // Waiting pushes are sent before those that the application makes when it learns of the connection.
     this.outbox.transmit(connectionId);
     this.#verifyAuthors(connectionId);
-    this.channels.sync();
+    this.channels.handleOpen();
     notifyClient();
     if (from !== null && from !== node && !hasChanged) this.emit("onMove", { from, to: node });
     if (this.isOpen) this.inbox.resume();

@@ -2,7 +2,7 @@
 
 import { Deferred, isObject, now, parseOrText } from "./common.js";
 import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
-import { ConnectionError, Refusal } from "./errors.js";
+import { ConnectionError, isMissingChannel, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
 import { MissingReducer, reducerOf } from "./state/reducers.js";
@@ -11,6 +11,7 @@ const PAGE_ROWS = 50;
 
 /**
  * @typedef {import("../exosphere.js").StateView<any>} View
+ * @typedef {import("../exosphere.js").CallOptions} CallOptions
  * @typedef {{ status: "refused" | "closed", error: Error | null }} StateEnd
  * @typedef {(topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} StateReader
  * @typedef {{ reduce: Function, demand: RowDemand, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined, onGap?: Function }} Follower
@@ -95,9 +96,12 @@ export class FollowedStates {
       }
       return undefined;
     };
+    // Only the first node that lacks the channel is reported.
+    let wasMissing = false;
     const show = (/** @type {View} */ view) => {
       if (view.status === "refused" || view.status === "closed") (view.error ? ready.reject : ready.resolve)(view.error);
-      if (view.status === "refused") fail(view.error);
+      if (view.status === "refused" && !(wasMissing && isMissingChannel(view.error))) fail(view.error);
+      if (view.status !== "loading") wasMissing = isMissingChannel(view.error);
       try {
         options.onChange?.(view);
       } catch (error) {
@@ -183,7 +187,7 @@ class FollowedState {
     else this.#fit(kept);
   }
 
-  /** @type {(change: any, options?: { timeout?: number }) => Promise<any>} */
+  /** @type {(change: any, options?: CallOptions) => Promise<any>} */
   async change(change, options) {
     if (this.#end?.error) throw this.#end.error;
     if (change === undefined) throw new TypeError("a change must be JSON");
@@ -193,12 +197,12 @@ class FollowedState {
     return parseOrText(await answering);
   }
 
-  /** @type {(name: string, data?: any, options?: { timeout?: number }) => Promise<any>} */
+  /** @type {(name: string, data?: any, options?: CallOptions) => Promise<any>} */
   async changeByName(name, data, options) {
     return (await this.change(JSON.parse(writeCall(name, data)), options)) ?? null;
   }
 
-  /** @type {(name: string, data?: any, options?: { timeout?: number }) => Promise<any>} */
+  /** @type {(name: string, data?: any, options?: CallOptions) => Promise<any>} */
   async call(name, data, options) {
     if (this.#end?.error) throw this.#end.error;
     return this.#channel.call(name, data, options);
@@ -398,7 +402,8 @@ class FollowedState {
       copy.handleLoaded(await this.#read(this.topic, load));
     } catch (error) {
       if (copy !== this.#copy) return undefined;
-      const isRefused = error instanceof Refusal && !error.temporary;
+      // The client's own node has the channel, but a balancer may give a load to an older one.
+      const isRefused = error instanceof Refusal && !error.temporary && !isMissingChannel(error);
       if (isRefused && !load.isPage) return this.#restart({ status: "refused", error });
       // A single timeout has already taken longer than several other failures.
       const isLasting = copy.handleFailure(error.waitMs ?? 0).isLasting || isRefused || error.isTimeout;

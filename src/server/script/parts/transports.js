@@ -2,7 +2,7 @@
 
 import { isCrossOrigin, partsOf } from "./address.js";
 import { listen, now, sleep, withTimeout } from "./common.js";
-import { closedWith, firstAnswer, request, sendCloseBeacon } from "./http.js";
+import { closedWith, firstAnswer, postLast, request, sendBeacon } from "./http.js";
 import { TabScheduler, TURN_S } from "./tab-scheduler.js";
 
 // The longest body of a POST with several pushes, in characters. A longer push is posted alone.
@@ -61,7 +61,8 @@ const CLIENT_HEARTBEAT_MS = 10_000;
  * @typedef {object} Connection
  * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if the connection is not open.
  * @property {(hello: any) => void} handleHello
- * @property {(code?: number) => void} close With 1000, it ends the session.
+ * @property {(code?: number, frames?: string[]) => void} close With 1000, it ends the session, after these pushes,
+ * which `trySend` has had.
  * @property {boolean} isOpen
  * @property {string} [postFailure] Why the last POST has failed, if it has.
  * @property {boolean} [isUntestable] True if other tabs listen in its place, if an answer shows only once it is complete, or if
@@ -216,7 +217,9 @@ class HttpConnection {
       this.#confirmation = { text };
       this.#confirmLater();
     } else {
-      if (!this.#pushes.some((push) => push.key === key)) this.#pushes.push({ key, text });
+      const queued = this.#pushes.find((push) => push.key === key);
+      if (queued === undefined) this.#pushes.push({ key, text });
+      else queued.text = text;
       this.#post();
     }
     return true;
@@ -237,18 +240,13 @@ class HttpConnection {
     this.#confirmation = null;
   }
 
-  close(code) {
+  close(code, frames = []) {
     if (this.#isClosed) return;
     this.#closing.abort();
     this.#scheduler?.close();
     clearTimeout(this.#timer);
-    if (code === 1000) sendCloseBeacon(this.#url({ "X-Atmosphere-Transport": "close" }), this.#hooks.credentials);
-    if (code === 1000 && this.#series !== null) {
-      // An abort would overtake the close, and the node would count a lost connection.
-      /** @type {any} */
-      const timer = setTimeout(() => this.#listening.abort(), CLOSE_MS);
-      timer.unref?.();
-    } else this.#listening.abort();
+    if (code === 1000) this.#endSession(frames);
+    else this.#listening.abort();
   }
 
   get isOpen() {
@@ -261,6 +259,21 @@ class HttpConnection {
 
   get #isClosed() {
     return this.#closing.signal.aborted;
+  }
+
+  /** @param {string[]} frames The pushes that the node must get first. */
+  async #endSession(frames) {
+    const { credentials, postTimeout } = this.#hooks;
+    // The client forgets its session meanwhile.
+    const closeUrl = this.#url({ "X-Atmosphere-Transport": "close" });
+    if (frames.length > 0) await postLast(this.#url({}), frames, { credentials, timeout: postTimeout });
+    sendBeacon(closeUrl, credentials);
+    if (this.#series !== null) {
+      // An abort would overtake the close, and the node would count a lost connection.
+      /** @type {any} */
+      const timer = setTimeout(() => this.#listening.abort(), CLOSE_MS);
+      timer.unref?.();
+    } else this.#listening.abort();
   }
 
   /** Reads streams or polls, one after the other, until the connection closes. */
@@ -394,6 +407,8 @@ class HttpConnection {
   /** Posts everything, until the node has accepted it. */
   #post() {
     this.#posting ??= this.#postAll().finally(() => {
+      // A push may have come since the loop has ended.
+      if (this.#pushes.length > 0 && !this.#isClosed) queueMicrotask(() => this.#post());
       this.#posting = null;
       if (this.#confirmation !== null && !this.#isClosed) this.#confirmLater();
     });

@@ -1,4 +1,4 @@
-// A subscription whose guard keeps failing. All channels share one outbox, so pushes that wait for it block the others.
+// A subscription whose guard keeps failing.
 //
 //         the guard fails              3 s after the first request
 //   none -----------------> failing -------------------------------> stalled
@@ -9,13 +9,18 @@ import { now } from "../common.js";
 
 // How long pushes and calls wait for a guard that fails.
 const STALL_MS = 3000;
+// The longest backoff before the next request.
+export const LONGEST_RETRY_MS = 5000;
 
-/** Decides when the pushes and calls that wait for one subscription are rejected. */
+/** Decides when one subscription is requested again, and when the pushes and calls that wait for it are rejected. */
 export class GuardFailures {
-  /** True if the node's last outcome was "ask again". Unlike the other fields, this also covers raw guards. */
-  isDeferred = false;
+  /** How often in a row the node has said "ask again" with an error. Unlike `isFailing`, this covers raw guards. */
+  count = 0;
+  #retry = { at: 0, connectionId: -1 };
   /** @type {{ refusal: import("../errors.js").Refusal, since: number, connectionId: number } | null} */
   #failure = null;
+  /** @type {number | undefined} When the client first asked for the decision that the guard still owes. */
+  #runningSince;
   #isOverdue = false;
   /** The listeners that were notified of this stall. */
   #notified = new WeakSet();
@@ -30,6 +35,11 @@ export class GuardFailures {
   constructor(connectionId, onStall) {
     this.#connectionId = connectionId;
     this.#onStall = onStall;
+  }
+
+  /** When the client may ask again. A new connection may lead to a healthy node, so it ends the backoff. */
+  get retryAt() {
+    return this.count > 0 && this.#retry.connectionId === this.#connectionId() ? this.#retry.at : -Infinity;
   }
 
   get isFailing() {
@@ -47,14 +57,23 @@ export class GuardFailures {
    * @param {number} askedAt
    */
   handleFailure(refusal, askedAt) {
-    this.isDeferred = true;
+    // A request has several entries for a channel whose listeners want different histories.
+    if (this.retryAt <= now()) this.count += 1;
+    this.#retry = { at: now() + retryPauseMs(this.count), connectionId: this.#connectionId() };
     if (refusal.code === undefined) return;
-    const since = this.#failure?.since ?? askedAt;
+    const since = this.#failure?.since ?? this.#runningSince ?? askedAt;
     this.#failure = { refusal, since, connectionId: this.#connectionId() };
     clearTimeout(this.#timer);
     const left = since + STALL_MS - now();
     if (left > 0) this.#timer = setTimeout(() => this.#expire(), left);
     else this.#expire();
+  }
+
+  /** @param {number} askedAt Handles the outcome "ask again" without an error. */
+  handleRunning(askedAt) {
+    const since = this.#runningSince ?? askedAt;
+    this.end();
+    this.#runningSince = since;
   }
 
   /** @type {(listener: object) => boolean} Marks a listener as notified of this stall. Returns false if it already was. */
@@ -66,7 +85,8 @@ export class GuardFailures {
 
   end() {
     clearTimeout(this.#timer);
-    this.isDeferred = false;
+    this.count = 0;
+    this.#runningSince = undefined;
     this.#failure = null;
     this.#isOverdue = false;
     this.#notified = new WeakSet();
@@ -76,4 +96,9 @@ export class GuardFailures {
     this.#isOverdue = true;
     if (this.refusal !== undefined) this.#onStall(this.refusal);
   }
+}
+
+/** @type {(failures: number) => number} */
+export function retryPauseMs(failures) {
+  return Math.min(LONGEST_RETRY_MS, 25 * 2 ** failures);
 }

@@ -1,10 +1,12 @@
 // The GET requests with which a client reads history and shared states, outside its connection.
 
-import { now, sleep } from "../common.js";
+import { listen, now, sleep } from "../common.js";
 import { firstAnswer, HTTP_TIMEOUT_MS, request } from "../http.js";
 
 // After this time, a GET whose answer has not begun is sent again. A shorter one would repeat loads that are only slow.
 const SECOND_GET_MS = 4000;
+// With so many GETs open, a repeat replaces the one before. A browser has six connections to a host for all requests.
+const OPEN_GETS = 3;
 // How often failing reads may make the client reconnect.
 const RECONNECT_EVERY_MS = 5000;
 
@@ -20,6 +22,7 @@ const RECONNECT_EVERY_MS = 5000;
 export class HttpReader {
   /** When a read last made the client reconnect. */
   #reconnectedAt = -Infinity;
+  #openGets = 0;
   #client;
   #dialer;
   #liveness;
@@ -48,12 +51,24 @@ export class HttpReader {
     const sentAt = now();
     const reading = new AbortController();
     let hasBegun = false;
+    /** @type {AbortController | undefined} */
+    let lastRepeat;
     const attempt = (/** @type {boolean} */ isRepeat) => {
       const { name, address, credentials } = hooks.phase();
       if (hasBegun || name !== "open" || reading.signal.aborted) return undefined;
       // The client's own node may be frozen.
       if (isRepeat) this.#liveness.scheduleTest(0);
-      return request(address(query), { credentials, timeout: hooks.timeout, signal: reading.signal, onHeaders: () => (hasBegun = true) });
+      if (this.#openGets >= OPEN_GETS) lastRepeat?.abort();
+      const own = new AbortController();
+      if (isRepeat) lastRepeat = own;
+      listen(reading.signal, { abort: () => own.abort() });
+      const options = { credentials, timeout: hooks.timeout, signal: own.signal, onHeaders: () => (hasBegun = true) };
+      this.#openGets += 1;
+      return request(address(query), options).then((result) => {
+        this.#openGets -= 1;
+        const isReplaced = own.signal.aborted && !reading.signal.aborted;
+        return isReplaced ? new Promise(() => {}) : result;
+      });
     };
     const repeatAtNextNode = async () => {
       while (!reading.signal.aborted && (hooks.phase() === phase || hooks.phase().name !== "open")) await sleep(100);
