@@ -108,6 +108,7 @@ pub use pushing::{
 };
 #[cfg(feature = "node")]
 pub(crate) use readers::bookmark::Bookmark;
+pub(crate) use readers::confirmation::PartialConfirmation;
 pub use readers::{
     attachment::Parting,
     batch::{AttachmentKey, Batch, Budget, Gap, Mark},

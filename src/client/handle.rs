@@ -168,6 +168,7 @@ impl Client {
     /// node. So an application that calls this too rarely also learns late what became of its
     /// pushes. An application that never calls this should use
     /// [`push_only`](ClientBuilder::push_only), unless it uses `call`, `on` or [`shared_state`](Self::shared_state).
+    /// Those never wait for this queue, whose topics the node then pauses instead.
     /// Events that have a [listener](super::Channel::on) do not come from here.
     ///
     /// # Cancel safety
@@ -659,7 +660,7 @@ impl ClientBuilder {
     /// event if the JSON has more than 256 characters.
     pub fn watch<P: Into<String>>(self, people: impl IntoIterator<Item = P>) -> Self {
         let people = people.into_iter().map(Into::into).collect();
-        self.add(HEADER.to_owned(), Value::Fixed(encode(people)))
+        self.add(HEADER.to_owned(), Value::Fixed(ascii_list(people)))
     }
 
     /// Does the same as [`watch`](Self::watch), and calls `people` before each connection. After the list has
@@ -670,7 +671,7 @@ impl ClientBuilder {
     where
         F: Fn() -> Vec<String> + Send + Sync + 'static,
     {
-        self.add(HEADER.to_owned(), Value::Renewed(Arc::new(move || encode(people()))))
+        self.add(HEADER.to_owned(), Value::Renewed(Arc::new(move || ascii_list(people()))))
     }
 }
 
@@ -729,7 +730,7 @@ async fn keep_trying(shared: &Shared, error: ConnectError) -> Result<(), Connect
 const HEADER: &str = "X-Exosphere-Presence";
 
 /// Encodes the names as a JSON array for an HTTP header. Escapes each character that is not printable ASCII.
-fn encode(people: Vec<String>) -> String {
+pub(super) fn ascii_list(people: Vec<String>) -> String {
     let json = serde_json::Value::from(people).to_string();
     let mut ascii = String::with_capacity(json.len());
     for unit in json.encode_utf16() {
@@ -831,7 +832,7 @@ mod tests {
     #[test]
     fn a_list_of_people_is_sent_in_ascii() {
         let people = ["o'neil", "an\u{e4}", "\u{1f600}\u{7f}\n\""].map(str::to_owned);
-        let sent = encode(people.to_vec());
+        let sent = ascii_list(people.to_vec());
         assert_eq!(sent, r#"["o'neil","an\u00e4","\ud83d\ude00\u007f\n\""]"#);
         assert_eq!(serde_json::from_str::<[String; 3]>(&sent).unwrap(), people);
     }

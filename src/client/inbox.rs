@@ -2,29 +2,40 @@
 //!
 //! After some messages, a node sends a mark: a numbered checkpoint in its stream. A message is consumed once
 //! the application asks for the next event. A mark is *passed* once everything before it is consumed. Only
-//! then does the client confirm the mark, and only on the connection on which it arrived. An event for
-//! `listeners` counts as consumed when it arrives.
+//! then does the client confirm the mark, and only on the connection on which it arrived. While the queue is full,
+//! the client does not read from its node.
+//!
+//! A client with listeners or states has several readers, and keeps them *apart*: it always reads from its node, and
+//! its [`Confirmer`] confirms and pauses each topic on its own. A node of an earlier version cannot do that. There, an
+//! event for `listeners` counts as consumed when it arrives.
 //!
 //! # Invariants
 //!
 //! 1. `counted_events` and `bytes` are those of the messages and gaps in `unread`.
 //! 2. Between two messages or gaps there are at most five other events, unless listeners have taken messages from there.
 
+mod confirmer;
 mod listeners;
+mod unread_topics;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     mem,
+    time::Instant,
 };
 
 use tokio::sync::mpsc;
 
-use self::listeners::{Arrival, Listeners};
+use self::{
+    confirmer::{Backlog, Confirmer, Fill},
+    listeners::{Arrival, Listeners, topic_of},
+    unread_topics::UnreadTopics,
+};
 use super::duplicates::DuplicateFilter;
 use crate::{
     id::{MessageId, NodeId, SessionId, SortKey, TopicName},
     message::Message,
-    proto::wire::postman::{FromNode, NamedCause, Shown},
+    proto::wire::postman::{FromClient, FromNode, NamedCause, Shown},
 };
 
 pub(super) use self::listeners::{EventSelector, ListenerId, Next, QueuedEvent};
@@ -36,6 +47,8 @@ pub(super) type ConnectionNumber = u64;
 #[derive(Debug, Default)]
 pub(super) struct ReceiveQueue {
     unread: VecDeque<Item>,
+    unread_topics: UnreadTopics,
+    pub(super) confirmer: Confirmer,
     counted_events: usize,
     bytes: usize,
     /// The event that the application received last, until it is confirmed.
@@ -103,7 +116,11 @@ impl ReceiveQueue {
     /// Drops the previous user's unread events, and resets duplicate detection.
     pub(super) fn clear(&mut self) {
         self.listeners.clear();
-        *self = Self { listeners: mem::take(&mut self.listeners), ..Self::new(self.is_push_only) };
+        *self = Self {
+            listeners: mem::take(&mut self.listeners),
+            confirmer: mem::take(&mut self.confirmer),
+            ..Self::new(self.is_push_only)
+        };
     }
 
     /// Returns the position of the session's first mark in the route's topic, which is shortly after the
@@ -151,7 +168,7 @@ impl ReceiveQueue {
 
     /// Passes a shared state's change or gap to the channel's listeners, or buffers it for later ones.
     fn deliver_state_event(&mut self, event: Event) {
-        let queued = QueuedEvent::from(event);
+        let queued = self.arrived(event);
         let is_gap = matches!(queued.event, Event::Gap { .. });
         if (!self.listeners.try_deliver(&queued, Arrival::Live) || is_gap)
             && self.listeners.is_buffering()
@@ -180,7 +197,7 @@ impl ReceiveQueue {
             }
             FromNode::Fleeting { topic, message, sender } => {
                 let event = Event::Fleeting { topic, message };
-                self.queue_fleeting(QueuedEvent { event, sender: sender.map(Into::into) });
+                self.queue_fleeting(QueuedEvent { sender: sender.map(Into::into), ..event.into() });
             }
             FromNode::Presence { topic, present } => {
                 self.handle_event(Event::of_presence(topic, present))
@@ -228,10 +245,15 @@ impl ReceiveQueue {
     /// Queues a message that is known to be new, for its listeners or else for `next`.
     fn queue(&mut self, received: Received, arrival: Arrival) {
         let bytes = received.message.len();
-        let queued = QueuedEvent::from(Event::Message(received));
+        let queued = self.arrived(Event::Message(received));
         if !self.listeners.try_deliver(&queued, arrival) && !self.is_push_only {
             self.add(queued.event, bytes);
         }
+    }
+
+    /// Notes after which mark an event has arrived.
+    const fn arrived(&self, event: Event) -> QueuedEvent {
+        QueuedEvent { event, sender: None, after: self.confirmer.latest() }
     }
 
     /// Passes a fleeting message to its listeners, or else queues it for `next`. At the limit, drops the oldest.
@@ -252,9 +274,10 @@ impl ReceiveQueue {
     pub(super) fn handle_event(&mut self, event: Event) {
         if let Event::ChannelEnded { channel, .. } = &event {
             self.notify_followers(channel, &event);
+            self.keep_last_events(channel);
         }
         if let Event::Gap { .. } | Event::Presence { .. } | Event::PresenceRefused { .. } = event {
-            self.listeners.try_deliver(&event.clone().into(), Arrival::Live);
+            self.listeners.try_deliver(&self.arrived(event.clone()), Arrival::Live);
         }
         match &event {
             Event::Gap { .. } if self.is_push_only => {}
@@ -320,6 +343,7 @@ impl ReceiveQueue {
 
     /// Confirms the last event that the application received.
     pub(super) fn done(&mut self) {
+        self.unread_topics.done();
         if let Some(mark) = self.last_returned.take().and_then(|item| item.mark) {
             self.make_mark_confirmable(mark);
         }
@@ -340,14 +364,73 @@ impl ReceiveQueue {
             self.counted_events -= 1;
             self.bytes -= item.bytes;
         }
+        self.unread_topics.pop(&item.event);
         let event = item.event.clone();
         self.last_returned = Some(item);
         self.check_invariants();
         Some(event)
     }
 
-    /// Returns the mark to confirm on this connection.
-    pub(super) fn poll_confirmable_mark(&mut self, connection: ConnectionNumber) -> Option<u64> {
+    /// Returns the confirmation that is due on this connection.
+    pub(super) fn poll_confirmation(
+        &mut self,
+        connection: ConnectionNumber,
+        now: Instant,
+    ) -> Option<FromClient> {
+        let passed = self.poll_confirmable_mark(connection);
+        if self.keeps_readers_apart() {
+            self.confirmer.poll_transmit(self.backlogs(), now)
+        } else {
+            passed.map(|number| self.confirmer.confirm_whole(number))
+        }
+    }
+
+    /// Returns the topics that the last confirmation has left out, and that another node should not repeat yet.
+    pub(super) fn topics_behind(&self) -> Vec<TopicName> {
+        let backlogs = self.backlogs();
+        let is_behind =
+            |topic: &&TopicName| backlogs.contains_key(*topic) && topic.private_session().is_none();
+        self.confirmer.behind().filter(is_behind).cloned().collect()
+    }
+
+    fn keeps_readers_apart(&self) -> bool {
+        let has_several = self.listeners.routes_by_event_name || !self.followers.is_empty();
+        self.confirmer.is_supported() && (has_several || self.confirmer.behind().next().is_some())
+    }
+
+    /// Returns the topics with events that a reader has not had.
+    ///
+    /// A full queue must not pause a topic that carries answers or a state, and that of `next` must not pause a topic
+    /// that has listeners. Such a queue grows to `READ_AHEAD` times its limit, and then gets a gap.
+    fn backlogs(&self) -> BTreeMap<TopicName, Backlog> {
+        let own_fill = Self::fill(self.counted_events, self.bytes);
+        let own = self.unread_topics.oldest().map(|(topic, oldest)| {
+            let fill = if self.listeners.has_reader(topic) { Fill::Low } else { own_fill };
+            (topic, Backlog { oldest, fill })
+        });
+        let mut backlogs = BTreeMap::new();
+        for (topic, Backlog { oldest, fill }) in own.chain(self.listeners.backlogs()) {
+            let all = backlogs.entry(topic.clone()).or_insert(Backlog { oldest, fill: Fill::Low });
+            all.oldest = all.oldest.min(oldest);
+            if fill > all.fill && topic.private_session().is_none() && !self.is_followed(topic) {
+                all.fill = fill;
+            }
+        }
+        backlogs
+    }
+
+    const fn fill(events: usize, bytes: usize) -> Fill {
+        if events > Self::MAX_MESSAGES || bytes > Self::MAX_BYTES {
+            Fill::Full
+        } else if events > Self::MAX_MESSAGES / 2 || bytes > Self::MAX_BYTES / 2 {
+            Fill::OverHalf
+        } else {
+            Fill::Low
+        }
+    }
+
+    /// Returns the last mark of this connection that `next` has passed.
+    fn poll_confirmable_mark(&mut self, connection: ConnectionNumber) -> Option<u64> {
         let mark = self.confirmable_mark.take().filter(|mark| mark.connection == connection)?;
         Some(mark.number)
     }
@@ -359,9 +442,10 @@ impl ReceiveQueue {
 
     /// Returns whether the client should not read more until the application takes an event.
     pub(super) fn is_full(&self) -> bool {
-        self.counted_events >= Self::MAX_MESSAGES
-            || self.bytes >= Self::MAX_BYTES
-            || self.listeners.is_full()
+        !self.keeps_readers_apart()
+            && (self.counted_events >= Self::MAX_MESSAGES
+                || self.bytes >= Self::MAX_BYTES
+                || self.listeners.is_full())
     }
 
     /// Returns whether the client should not read more even for an answer that the application waits for.
@@ -383,12 +467,21 @@ impl ReceiveQueue {
 
     /// Appends an event with a payload of `bytes` to the queue that `Client::next` reads. Messages, gaps and errors
     /// count toward the queue's limits. While the application only uses listeners, those events are buffered for later
-    /// listeners instead.
-    fn add(&mut self, event: Event, bytes: usize) {
+    /// listeners instead. If the client reads on for other readers, an overfull queue takes one gap for each topic.
+    fn add(&mut self, mut event: Event, mut bytes: usize) {
         if counts_toward_limits(&event) {
             if self.listeners.is_buffering() {
                 return self.listeners.buffer(event);
             }
+            let is_end = matches!(event, Event::ChannelEnded { .. });
+            if self.is_overfull() && self.keeps_readers_apart() && !is_end {
+                let topic =
+                    topic_of(&event).filter(|topic| !self.unread_topics.ends_with_gap(topic));
+                let Some(topic) = topic.cloned() else { return };
+                event = Event::Gap { topic, from: String::new(), to: String::new() };
+                bytes = 0;
+            }
+            self.unread_topics.push(&event, self.confirmer.latest());
             self.counted_events += 1;
             self.bytes += bytes;
         }
@@ -482,7 +575,7 @@ pub enum Event {
     },
     /// Messages of this topic that the session was to get may be gone, as when a limit was hit. The session
     /// continues after them. The missing messages lie between two positions, given as tokens. Those are empty if this
-    /// client has dropped the messages: it had never called `next`, or has skipped a repeat with other data.
+    /// client has dropped the messages: it has not called `next` in time, or has skipped a repeat with other data.
     Gap {
         /// The topic.
         topic: TopicName,

@@ -304,6 +304,7 @@ impl ClientMachine {
     ///
     /// Calling this early, late or twice does no harm.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.inbox.confirmer.handle_timeout(now);
         let has_inbox_room = self.has_inbox_room();
         match &mut self.phase {
             Phase::Dialing { since } | Phase::Greeting { since } => {
@@ -487,7 +488,7 @@ impl ClientMachine {
                 let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
                 let others = resend.into_iter().chain(self.renewal.due());
                 let retry = self.channels.poll_timeout().filter(|_| !self.node_lacks_channels);
-                others.chain(retry).chain([silent]).min()
+                others.chain(retry).chain(self.inbox.confirmer.poll_timeout()).chain([silent]).min()
             }
             Phase::Ended | Phase::Closed => None,
         }

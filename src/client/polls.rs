@@ -21,6 +21,7 @@ use tokio_tungstenite::tungstenite::http::StatusCode;
 
 use super::{
     connector::{OwnHeader, POSITION, TRACKING_ID},
+    handle::ascii_list,
     machine::{ClientMachine, Transmit},
     nodes::ConnectTimeout,
     requests::{Endpoint, HttpResponse, Purpose, Requests},
@@ -29,10 +30,10 @@ use super::{
 };
 use crate::{
     base::clock,
-    id::{PushKey, SessionId},
+    id::{PushKey, SessionId, TopicName},
     proto::{
         Backoff, CloseCode,
-        wire::postman::{FromClient, FromNode},
+        wire::postman::{FromClient, FromNode, MAX_PAUSED_BYTES, PAUSED},
     },
 };
 
@@ -202,6 +203,7 @@ impl<'a> Polls<'a> {
                 (TRANSPORT, Some("long-polling".to_owned())),
                 (HEARTBEAT, Some(seconds.to_string())),
                 (SERIES, self.series()),
+                (PAUSED, paused_header(&self.shared.read(|machine| machine.inbox.topics_behind()))),
                 self.endpoint.address.cluster_header(),
             ];
             let within = within + self.shared.read(ClientMachine::extra_timeout_of_polls);
@@ -396,7 +398,7 @@ impl<'a> Polls<'a> {
             };
             let frame = outgoing.encode();
             match outgoing {
-                FromClient::Confirm(_) | FromClient::Had(_) => {
+                FromClient::Confirm(_) | FromClient::ConfirmPartly(_) | FromClient::Had(_) => {
                     *unconfirmed = self.series().map(|series| Confirmation { series, frame });
                 }
                 // A push must not be refused for the size of a fleeting message.
@@ -441,6 +443,14 @@ impl<'a> Polls<'a> {
             machine.resend();
         });
     }
+}
+
+/// Returns the value of the header [`PAUSED`], with as many of these topics as fit.
+fn paused_header(topics: &[TopicName]) -> Option<String> {
+    let mut lists = (1..=topics.len())
+        .rev()
+        .map(|count| ascii_list(topics[..count].iter().map(ToString::to_string).collect()));
+    lists.find(|list| list.len() <= MAX_PAUSED_BYTES)
 }
 
 #[cfg(test)]

@@ -410,7 +410,7 @@ mod tests {
     fn sent(questions: &mut ClientQuestions) -> Vec<String> {
         let next = || match questions.poll_transmit(None)? {
             FromClient::Push { message, .. } => message.as_text().map(str::to_owned),
-            FromClient::Confirm(_) | FromClient::Had(_) | FromClient::Fleeting { .. } => None,
+            _ => None,
         };
         std::iter::from_fn(next).collect()
     }

@@ -173,12 +173,12 @@ impl Shared {
         }
     }
 
-    /// Waits until `take` returns `Some`. Then wakes the reader, because `take` may have made room in the inbox.
+    /// Waits until `take` returns `Some`. Then wakes the connection, which may now read or confirm more.
     pub(super) async fn take<T>(&self, take: impl Fn(&mut ClientMachine) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
             if let Some(found) = self.update_without_waking(|machine, _| take(machine)) {
-                self.inbox_has_room.notify_one();
+                self.wake_connection();
                 return found;
             }
             changed.await;

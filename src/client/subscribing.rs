@@ -373,8 +373,8 @@ pub(super) fn ignored_answer<A: DeserializeOwned>() -> Option<A> {
 
 /// The events of one name in one channel: see [`Channel::on`].
 ///
-/// Read it or drop it. While over 1,024 events or 4 MiB wait here, the client reads from its node only for an answer
-/// that it awaits. Beyond 16 times as much, the oldest events give way to a [gap](ListenError::Gap).
+/// An event is confirmed once `next` has returned it. If over 1,024 events or 4 MiB wait here, the node pauses this
+/// channel, and a warning names it. What the node cannot keep meanwhile becomes a [gap](ListenError::Gap).
 #[must_use = "events come from `next`"]
 pub struct Listener<T> {
     channel: Channel,

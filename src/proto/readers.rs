@@ -5,6 +5,7 @@ pub(super) mod attachments;
 pub(super) mod batch;
 #[cfg(feature = "node")]
 pub(super) mod bookmark;
+pub(super) mod confirmation;
 pub(super) mod durable_readers;
 pub(super) mod held_reports;
 pub(super) mod large_topics;

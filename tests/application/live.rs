@@ -5,6 +5,8 @@ mod access;
 mod answers;
 mod compiler;
 mod ephemeral;
+#[cfg(feature = "sim")]
+mod listeners;
 mod local;
 #[cfg(feature = "sim")]
 mod lost_access;

@@ -104,7 +104,7 @@ fn with_tokens(cluster: &Cluster, script: Vec<Fetch>) -> ClientBuilder {
     })
 }
 
-/// Returns a listener with so many unread events that the client stops reading.
+/// Returns a listener with so many unread events that the node pauses its channel.
 async fn full_listener(client: &Client) -> Listener<usize> {
     let room = client.subscribe("/room/noisy").await.unwrap();
     let noise = room.on(NOISE);

@@ -10,7 +10,11 @@ use std::{
     mem,
 };
 
-use super::{Event, Item, Person, ReceiveQueue, Received, counts_toward_limits};
+use super::{
+    Event, Item, Person, ReceiveQueue, Received,
+    confirmer::{Backlog, LastMark},
+    counts_toward_limits,
+};
 use crate::{
     client::channels::Hold,
     id::TopicName,
@@ -20,6 +24,9 @@ use crate::{
 
 /// By what factor a queue without a reader may exceed the limits of the inbox. It then loses its oldest event.
 const BUFFER_FACTOR: usize = 2;
+
+/// For how many ended channels the events without a listener are kept. Beyond that, the oldest channel loses them.
+const MAX_ENDED: usize = 8;
 
 /// The name under which news about channels and pushes is kept. No channel has it.
 const NEWS: &str = "";
@@ -31,6 +38,8 @@ pub(super) struct Listeners {
     by_channel: BTreeMap<String, Vec<ListenerEntry>>,
     /// The events that have no listener, by channel, while [`is_buffering`](Self::is_buffering) is true.
     buffered: BTreeMap<String, Queue>,
+    /// The events that had no listener when the node ended their channel.
+    ended: VecDeque<(String, Queue)>,
     /// The last value of each channel that keeps one. The node sends it only for the first subscription.
     values: BTreeMap<String, Event>,
     last_id: u64,
@@ -80,6 +89,7 @@ struct Queue {
 pub(in crate::client) struct QueuedEvent {
     pub(in crate::client) event: Event,
     pub(in crate::client) sender: Option<Person>,
+    pub(super) after: LastMark,
 }
 
 /// What comes next for a listener.
@@ -97,6 +107,10 @@ impl ReceiveQueue {
             && self.listeners.is_buffering()
         {
             for event in self.extract(|item| counts_toward_limits(&item.event)) {
+                // The events of an ended channel are set aside already.
+                if let Event::ChannelEnded { channel, .. } = &event {
+                    self.listeners.buffered.remove(channel);
+                }
                 self.listeners.buffer(event);
             }
         }
@@ -131,6 +145,8 @@ impl ReceiveQueue {
             {
                 queue.push(value.clone().into(), Self::READ_AHEAD);
             }
+        } else if !hold.is_released() {
+            queue = self.listeners.take_last_events(channel, selector);
         }
         let entry = ListenerEntry { listener: Some(id), selector, hold: hold.clone(), queue };
         self.listeners.by_channel.entry(channel.to_owned()).or_default().push(entry);
@@ -178,6 +194,30 @@ impl ReceiveQueue {
         }
     }
 
+    /// Sets the unread events of a channel aside as the node ends it, so that a later listener gets them before the end.
+    pub(super) fn keep_last_events(&mut self, channel: &str) {
+        let Listeners { by_channel, buffered, ended, .. } = &mut self.listeners;
+        let mut last = buffered.remove(channel).unwrap_or_default();
+        for item in &self.unread {
+            if !item.is_stale && channel_of(&item.event) == Some(channel) {
+                last.push(item.event.clone().into(), BUFFER_FACTOR);
+            }
+        }
+        if let Some(entries) = by_channel.get_mut(channel) {
+            for dropped in entries.extract_if(.., |entry| entry.listener.is_none()) {
+                last.has_dropped_events |= dropped.queue.has_dropped_events;
+                for queued in dropped.queue.events.into_iter().filter(QueuedEvent::is_stored) {
+                    last.push(queued, BUFFER_FACTOR);
+                }
+            }
+        }
+        ended.retain(|(name, _)| name != channel);
+        if !last.events.is_empty() {
+            ended.truncate(MAX_ENDED - 1);
+            ended.push_front((channel.to_owned(), last));
+        }
+    }
+
     /// Frees what was kept for a channel that the session has left.
     pub(in crate::client) fn handle_left(&mut self, channel: &str) {
         self.listeners.remove_unreadable(channel);
@@ -199,8 +239,13 @@ impl ReceiveQueue {
             return;
         }
         let last = self.unread.pop_back_if(|item| matches!(item.event, Event::Ended { .. }));
+        let mut queues = Vec::new();
+        if self.listeners.routes_by_event_name {
+            queues.extend(self.listeners.ended.drain(..).map(|(_, queue)| queue));
+        }
         // Reports about channels and pushes (`NEWS`) sort first. They must come last, because they may end a channel.
-        for queue in mem::take(&mut self.listeners.buffered).into_values().rev() {
+        queues.extend(mem::take(&mut self.listeners.buffered).into_values().rev());
+        for queue in queues {
             let topic = queue.events.iter().find_map(|queued| topic_of(&queued.event));
             if let Some(topic) = topic.filter(|_| queue.has_dropped_events).cloned() {
                 self.add(Event::Gap { topic, from: String::new(), to: String::new() }, 0);
@@ -281,6 +326,7 @@ impl ReceiveQueue {
             }
             events.extend(Some(item.event).filter(|_| !item.is_stale));
         }
+        self.unread_topics.rebuild(self.unread.iter().map(|item| &item.event));
         self.try_release_idle_marks();
         self.check_invariants();
         events
@@ -328,6 +374,7 @@ impl Listeners {
     /// Drops the events of the user before. Each listener gets a gap.
     pub(super) fn clear(&mut self) {
         self.buffered.clear();
+        self.ended.clear();
         self.values.clear();
         for entry in self.by_channel.values_mut().flatten() {
             entry.queue = Queue {
@@ -344,8 +391,45 @@ impl Listeners {
 
     /// Returns whether a listener's queue is over its limit, so that the client should stop reading.
     pub(super) fn is_full(&self) -> bool {
-        let is_read = |entry: &&ListenerEntry| entry.listener.is_some() && entry.hold.is_active();
-        self.by_channel.values().flatten().filter(is_read).any(|entry| entry.queue.is_over_limit(1))
+        self.read_queues().any(|queue| queue.is_over_limit(1))
+    }
+
+    /// Returns the backlog of each listener that has one.
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = (&TopicName, Backlog)> {
+        self.read_queues().filter_map(|queue| {
+            let first = queue.events.iter().find(|queued| queued.is_stored())?;
+            let oldest = if queue.has_dropped_events { LastMark::default() } else { first.after };
+            let fill = ReceiveQueue::fill(queue.events.len(), queue.bytes);
+            Some((topic_of(&first.event)?, Backlog { oldest, fill }))
+        })
+    }
+
+    pub(super) fn has_reader(&self, topic: &TopicName) -> bool {
+        self.by_channel.get(name_of(topic)).into_iter().flatten().any(ListenerEntry::is_read)
+    }
+
+    fn read_queues(&self) -> impl Iterator<Item = &Queue> {
+        self.by_channel.values().flatten().filter(|entry| entry.is_read()).map(|entry| &entry.queue)
+    }
+
+    /// Builds the queue of a listener whose channel the node has ended. Gaps are copied.
+    fn take_last_events(&mut self, channel: &str, selector: EventSelector) -> Queue {
+        let mut queue = Queue::default();
+        let Some((_, last)) = self.ended.iter_mut().find(|(name, _)| name == channel) else {
+            return queue;
+        };
+        queue.has_dropped_events = last.has_dropped_events && selector != EventSelector::Presence;
+        last.bytes = 0;
+        for queued in mem::take(&mut last.events) {
+            let is_match = selector.is_match(&queued.event, named(&queued.event).as_ref());
+            if is_match {
+                queue.push(queued.clone(), BUFFER_FACTOR);
+            }
+            if !is_match || matches!(queued.event, Event::Gap { .. }) {
+                last.push(queued, BUFFER_FACTOR);
+            }
+        }
+        queue
     }
 
     /// Removes the queues that nobody can read any more.
@@ -356,6 +440,13 @@ impl Listeners {
                 self.by_channel.remove(channel);
             }
         }
+    }
+}
+
+impl ListenerEntry {
+    /// Returns whether both the listener and its channel still exist.
+    fn is_read(&self) -> bool {
+        self.listener.is_some() && self.hold.is_active()
     }
 }
 
@@ -404,9 +495,16 @@ impl Queue {
     }
 }
 
+impl QueuedEvent {
+    /// Returns whether marks cover this event.
+    const fn is_stored(&self) -> bool {
+        matches!(self.event, Event::Message(_) | Event::Gap { .. })
+    }
+}
+
 impl From<Event> for QueuedEvent {
     fn from(event: Event) -> Self {
-        Self { event, sender: None }
+        Self { event, sender: None, after: LastMark::default() }
     }
 }
 
@@ -426,7 +524,7 @@ fn bytes_of(event: &Event) -> usize {
     }
 }
 
-const fn topic_of(event: &Event) -> Option<&TopicName> {
+pub(super) const fn topic_of(event: &Event) -> Option<&TopicName> {
     match event {
         Event::Message(received) => Some(&received.topic),
         Event::Fleeting { topic, .. }

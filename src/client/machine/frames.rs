@@ -93,6 +93,7 @@ impl ClientMachine {
                 node,
                 resumed,
                 expires,
+                time,
                 answers,
                 channels,
                 user,
@@ -114,6 +115,7 @@ impl ClientMachine {
                     self.inbox.clear();
                     self.inbox.handle_event(Event::UserChanged { session, node });
                 }
+                self.inbox.confirmer.handle_hello(time.is_some());
                 self.record_node_version(answers);
                 self.renewal.handle_accepted(expires, &mut self.dice, now);
             }
@@ -137,10 +139,7 @@ impl ClientMachine {
                     self.reconnect(now);
                 }
             }
-            FromNode::Mark { number, position } => {
-                let connection = self.connection;
-                self.inbox.handle_mark(ReceivedMark { connection, number, position });
-            }
+            FromNode::Mark { number, position } => self.handle_mark(number, position, now),
             FromNode::Acknowledged { key, level, nodes, had: was_accepted_earlier } => {
                 if was_accepted_earlier {
                     self.questions.handle_answer(&key, Err(Unanswered::AcceptedEarlier));
@@ -155,6 +154,12 @@ impl ClientMachine {
                 self.outbox.handle_refused(&key, error, self.wait_clock.read(now));
             }
         }
+    }
+
+    fn handle_mark(&mut self, number: u64, position: Option<String>, now: Instant) {
+        self.inbox.confirmer.handle_mark(number, now);
+        let connection = self.connection;
+        self.inbox.handle_mark(ReceivedMark { connection, number, position });
     }
 
     /// Gives a new connection by polls more time after a slow handshake, because each of its requests passes the

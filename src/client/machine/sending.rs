@@ -87,8 +87,7 @@ impl ClientMachine {
     /// Returns the next frame to send: first a confirmation, then questions and pushes in their order, then fleeting
     /// messages. Holds writes back while their user is unknown or their channel is reopening.
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
-        let confirmation =
-            self.inbox.poll_confirmable_mark(self.connection).map(FromClient::Confirm);
+        let confirmation = self.inbox.poll_confirmation(self.connection, now);
         if self.current_user.unverified().is_some() {
             return confirmation;
         }

@@ -49,6 +49,7 @@ impl Core {
             if let Some(attachment) = self.attachments.get_mut(key) {
                 // If the reader is lent to a `LiveTopic`, read from where it was before that.
                 attachment.forget_loan();
+                attachment.set_paused(&[], |topic| self.replica.topics().get(topic));
             }
             self.read_into(key, BUDGET, &mut batch);
         } else if let Some(attachment) = self.attachments.get_mut(key) {

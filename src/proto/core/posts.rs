@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::{AttachmentKey, Core, Push};
 use crate::{
     id::NodeId,
-    proto::{Mark, Post, PostKey, Posted, PushFacts, pushing::posts::Poster},
+    proto::{Post, PostKey, Posted, PushFacts, pushing::posts::Poster},
 };
 #[cfg(feature = "node")]
 use crate::{id::SessionId, proto::pushing::series_name::SeriesName};
@@ -88,9 +88,7 @@ impl Core {
             self.accept_last_calls(post.session, &post.pushes, now);
             return self.posts.answer(poster, Posted::Later, &mut self.peers);
         };
-        if let Some((series, mark)) = post.confirmed {
-            self.apply_post_confirmation(attachment, series, mark);
-        }
+        self.apply_post_confirmation(attachment, &post);
         let key = self.posts.open(poster);
         // The answer waits for each push, and for the end of this function.
         let mut is_any_accepted = post.pushes.is_empty();
@@ -125,10 +123,14 @@ impl Core {
         }
     }
 
-    /// Applies the confirmation in a post, if `series` shows that it is meant for this attachment.
-    fn apply_post_confirmation(&mut self, key: AttachmentKey, series: u64, mark: Mark) {
+    /// Applies the confirmation in a post, if its series shows that it is meant for this attachment.
+    fn apply_post_confirmation(&mut self, key: AttachmentKey, post: &Post) {
+        let Some((series, mark)) = post.confirmed else { return };
         if self.attachments.get(key).is_some_and(|attachment| attachment.series == Some(series)) {
-            self.acknowledge(key, mark);
+            match &post.partial {
+                Some(partial) => self.acknowledge_partly(key, partial),
+                None => self.acknowledge(key, mark),
+            }
             self.attachments.wake(key); // It may have another mark to be confirmed.
         }
     }

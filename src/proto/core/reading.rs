@@ -9,8 +9,8 @@ use super::{Attached, AttachmentKey, Core, CoreEvent, Ended, SessionEvent};
 use crate::{
     id::{Epoch, Seq, SessionId, TopicName},
     proto::{
-        Attributes, Batch, Budget, Detachment, Holder, Mark, NodeEvent, Position, Presence,
-        SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What,
+        Attributes, Batch, Budget, Detachment, Holder, Mark, NodeEvent, PartialConfirmation,
+        Position, Presence, SessionRecord, SessionState, SlowConsumers, Stamp, TopicKey, What,
         readers::attachment::Attachment, sessions::connection_claim::ConnectionClaim,
     },
 };
@@ -131,7 +131,50 @@ impl Core {
     ///
     /// A mark that is not outstanding, because a client invented it, is ignored.
     pub fn acknowledge(&mut self, key: AttachmentKey, mark: Mark) {
-        self.confirm(key, mark);
+        if !self.attachments.get(key).is_some_and(Attachment::has_topics_left_out) {
+            self.confirm(key, mark);
+            self.acknowledge_skipped(key);
+        } else if mark != Mark::default() {
+            // A peer of an earlier version forwards a partial confirmation as one of mark 0.
+            let whole = PartialConfirmation { mark: mark.get(), ..Default::default() };
+            self.acknowledge_partly(key, &whole);
+        }
+    }
+
+    /// Records what a client has consumed of each topic, and pauses the topics that it cannot take now.
+    pub(crate) fn acknowledge_partly(
+        &mut self,
+        key: AttachmentKey,
+        confirmation: &PartialConfirmation,
+    ) {
+        let Some(attachment) = self.attachments.get_mut(key) else { return };
+        let last_mark = attachment.last_mark().get();
+        if confirmation.mark > last_mark {
+            return;
+        }
+        let session = attachment.session;
+        let positions =
+            attachment.confirm_partly(confirmation, |topic| self.replica.topics().get(topic));
+        if let Some(messages) = attachment.take_confirmed_count() {
+            self.flight_recorder.confirm(session, (key.number(), last_mark), messages);
+        }
+        self.attachments.wake(key); // A resumed reader may have messages, and a paused one may be lent.
+        self.handle_acknowledged(session, positions);
+        self.acknowledge_skipped(key);
+    }
+
+    /// Pauses exactly these topics, unless the attachment has set a mark. From then on, confirmations decide.
+    #[cfg(feature = "node")]
+    pub(crate) fn pause_before_first_mark(&mut self, key: AttachmentKey, paused: &[TopicName]) {
+        if let Some(attachment) = self.attachments.get_mut(key)
+            && attachment.last_mark() == Mark::default()
+        {
+            attachment.set_paused(paused, |topic| self.replica.topics().get(topic));
+        }
+    }
+
+    /// Moves a session past the messages for other sessions, if its client has confirmed all before them.
+    fn acknowledge_skipped(&mut self, key: AttachmentKey) {
         if let Some(attachment) = self.attachments.get_mut(key) {
             let session = attachment.session;
             let skipped = attachment.skip();

@@ -3,7 +3,7 @@
 use crate::{
     id::{PushKey, SessionId},
     message::Message,
-    proto::{Mark, StoredPush},
+    proto::{Mark, PartialConfirmation, StoredPush},
 };
 
 /// A client's messages and confirmations in a separate request, because its connection only
@@ -16,6 +16,8 @@ pub struct Post {
     /// The id of the attachment's series of marks, and the mark up to which the client confirms receipt. See
     /// [`Core::set_series`](crate::proto::Core::set_series).
     pub confirmed: Option<(u64, Mark)>,
+    /// A confirmation that leaves topics out. The mark in `confirmed` is 0 then, which earlier versions ignore.
+    pub(crate) partial: Option<Box<PartialConfirmation>>,
     /// Messages that must not be lost, in the order in which the handler receives them.
     pub pushes: Vec<(PushKey, Message)>,
     /// True if the client is done: its session ends once the handler has received all pushes.
@@ -40,12 +42,19 @@ impl Post {
         mut pushes: Vec<(PushKey, Message)>,
     ) -> Self {
         pushes.truncate(Self::MAX_PUSHES);
-        Self { session, confirmed, pushes, is_done: false, has_unique_keys: false }
+        Self { session, confirmed, partial: None, pushes, is_done: false, has_unique_keys: false }
     }
 
     /// Creates a post that ends `session`.
     pub const fn done(session: SessionId) -> Self {
-        Self { session, confirmed: None, pushes: Vec::new(), is_done: true, has_unique_keys: false }
+        Self {
+            session,
+            confirmed: None,
+            partial: None,
+            pushes: Vec::new(),
+            is_done: true,
+            has_unique_keys: false,
+        }
     }
 }
 

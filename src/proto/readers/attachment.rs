@@ -7,6 +7,7 @@
 //!
 //! A message that was handed out is not acknowledged yet. The transport requests a mark, has its client
 //! confirm the mark in whatever way it can, and then acknowledges it. At most one mark is outstanding.
+//! A client may leave topics out of a confirmation. Their readers then *owe* that mark, and may be *paused*.
 //!
 //! A reader's `given` is the position that was handed to the transport, and its `until` is where the session left the
 //! topic. A reader is *held* while it waits for an access check, and *lent* while it reads from a `LiveTopic`, without
@@ -21,6 +22,7 @@ use smallvec::SmallVec;
 use self::reader::{ReadPermission, Reader};
 use super::{
     batch::{Batch, Budget, Gap, Mark},
+    confirmation::{OwedMarks, PartialConfirmation},
     live_topic::LentReader,
     log_reader::LogReader,
 };
@@ -62,7 +64,7 @@ pub(in crate::proto) struct Attachment {
     marked: Option<Vec<(TopicKey, Position)>>,
     last_mark: Mark,
     confirmation_mode: ConfirmationMode,
-    /// How many messages the outstanding mark covers, and how many were handed out after it.
+    /// How many messages the outstanding and owed marks cover, and how many were handed out after them.
     marked_messages: u64,
     unmarked_messages: u64,
     /// True if a message or a gap was handed out since the last mark.
@@ -174,6 +176,7 @@ impl Attachment {
                     // messages that were skipped after its leave.
                     (reader.until, reader.log.cursor) = (member.until.clone(), Cursor::default());
                     reader.trusts_client_position = false;
+                    reader.is_paused = false;
                 }
                 if !reader.trusts_client_position {
                     reader.log.given.merge(&member.acknowledged);
@@ -191,6 +194,8 @@ impl Attachment {
                     lost_before_join: None,
                     is_lent: false,
                     permission,
+                    is_paused: false,
+                    owed: OwedMarks::default(),
                 });
                 permission == ReadPermission::Held
             }
@@ -239,8 +244,8 @@ impl Attachment {
     pub(in crate::proto) fn retire(&mut self, retired: &Retired<'_>) {
         for reader in &mut self.readers {
             retired.update(reader.topic, &mut reader.log.given);
-            if let Some(until) = &mut reader.until {
-                retired.update(reader.topic, until);
+            for position in reader.until.iter_mut().chain(reader.owed.positions_mut()) {
+                retired.update(reader.topic, position);
             }
         }
     }
@@ -329,7 +334,7 @@ impl Attachment {
     /// Adds the next messages to `batch`, up to `budget`. If `only_reported` is set, reads only the
     /// topics in which the client has reported its position.
     ///
-    /// Queued gaps of joined topics come first, and fleeting messages last. Readers that wait for an access check are
+    /// Queued gaps of joined topics come first, and fleeting messages last. Held and paused readers are
     /// skipped. The topics take turns: when the budget ends, the next call starts at the following one, unless the
     /// session is leaving the current one. `topic_batch_streak` counts the consecutive batches from one topic.
     pub(in crate::proto) fn read<'a>(
@@ -350,6 +355,7 @@ impl Attachment {
             let reader = &mut self.readers[at];
             if only_reported && !reader.has_client_position
                 || reader.permission == ReadPermission::Held
+                || reader.is_paused
             {
                 continue;
             }
@@ -388,7 +394,7 @@ impl Attachment {
         }
         self.last_mark = Mark::new(self.last_mark.get() + 1);
         self.marked = Some(self.sent());
-        self.marked_messages = std::mem::take(&mut self.unmarked_messages);
+        self.marked_messages += std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
         self.topic_batch_streak.1 = 0;
         if self.confirmation_mode == ConfirmationMode::Hurried {
@@ -441,7 +447,7 @@ impl Attachment {
         let (session, mark, from) = (self.session, self.last_mark, reader.log.cursor);
         let lent = LentReader { key, session, mark, from, next: from, is_interrupted: false };
         let is_open = reader.until.is_none() && reader.permission != ReadPermission::Held;
-        let may_lend = self.waiting && has_all && is_open && !self.is_lent();
+        let may_lend = self.waiting && has_all && is_open && !reader.is_paused && !self.is_lent();
         may_lend.then_some((lent, &reader.log.given))
     }
 
@@ -498,12 +504,60 @@ impl Attachment {
         mark: Mark,
     ) -> Option<(u64, Vec<(TopicKey, Position)>)> {
         let positions = self.marked.take_if(|_| mark == self.last_mark)?;
-        Some((self.marked_messages, positions))
+        Some((std::mem::take(&mut self.marked_messages), positions))
     }
 
-    #[cfg(feature = "node")]
+    /// Applies a confirmation topic by topic, and returns the positions that it acknowledges.
+    pub(in crate::proto) fn confirm_partly<'a>(
+        &mut self,
+        confirmation: &PartialConfirmation,
+        topic: impl Fn(TopicKey) -> &'a TopicState,
+    ) -> Vec<(TopicKey, Position)> {
+        let marked = self.marked.take_if(|_| confirmation.mark == self.last_mark.get());
+        for (key, position) in marked.into_iter().flatten() {
+            if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == key) {
+                reader.owed.push(self.last_mark, position);
+            }
+        }
+        let expects_another = self.marked.is_some() || self.unmarked || self.is_lent();
+        let mut positions = Vec::new();
+        for reader in &mut self.readers {
+            let topic = topic(reader.topic);
+            let position = reader.owed.confirm(confirmation.mark_of(&topic.name));
+            positions.extend(position.map(|position| (reader.topic, position)));
+            // A post may come late. Only a further confirmation would end its pause.
+            let may_pause = expects_another || !reader.owed.is_empty();
+            reader.set_paused(may_pause && confirmation.pauses(&topic.name), topic);
+        }
+        positions
+    }
+
+    /// Takes the number of messages before the last mark, once the client has confirmed it for all topics.
+    pub(in crate::proto) fn take_confirmed_count(&mut self) -> Option<u64> {
+        let is_confirmed = self.marked_messages > 0 && !self.awaits(self.last_mark);
+        is_confirmed.then(|| std::mem::take(&mut self.marked_messages))
+    }
+
+    /// Pauses exactly the readers of `paused`.
+    pub(in crate::proto) fn set_paused<'a>(
+        &mut self,
+        paused: &[TopicName],
+        topic: impl Fn(TopicKey) -> &'a TopicState,
+    ) {
+        for reader in &mut self.readers {
+            let topic = topic(reader.topic);
+            reader.set_paused(paused.contains(&topic.name), topic);
+        }
+    }
+
+    /// Returns whether any reader is paused, or owes a mark.
+    pub(in crate::proto) fn has_topics_left_out(&self) -> bool {
+        self.readers.iter().any(|reader| reader.is_paused || !reader.owed.is_empty())
+    }
+
+    /// Returns whether `mark` is the last one, and is not confirmed for all topics.
     pub(in crate::proto) fn awaits(&self, mark: Mark) -> bool {
-        self.marked.is_some() && mark == self.last_mark
+        (self.marked.is_some() || self.has_topics_left_out()) && mark == self.last_mark
     }
 
     /// Returns the positions that can be acknowledged without a mark: the client has confirmed
@@ -511,7 +565,8 @@ impl Attachment {
     /// empty if something is still unconfirmed.
     pub(in crate::proto) fn skip(&mut self) -> Vec<(TopicKey, Position)> {
         if self.marked.is_none() && !self.unmarked && std::mem::take(&mut self.skipped) {
-            self.sent()
+            let confirmed = self.readers.iter().filter(|reader| reader.owed.is_empty());
+            confirmed.map(|reader| (reader.topic, reader.log.given.clone())).collect()
         } else {
             Vec::new()
         }

@@ -80,7 +80,12 @@ impl Encoded {
         };
         let head = Head::new(kind::POST).array(&(number, post.session, confirmed, post.is_done));
         let head = head.array(&pushes);
-        if post.has_unique_keys { head.array(&(true,)) } else { head }.payload(payload)
+        let head = match &post.partial {
+            Some(partial) => head.array(&(post.has_unique_keys,)).array(partial),
+            None if post.has_unique_keys => head.array(&(true,)),
+            None => head,
+        };
+        head.payload(payload)
     }
 
     /// Encodes the frame that returns the result of a post. `number` is the receiver's id for the post.

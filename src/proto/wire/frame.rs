@@ -18,7 +18,8 @@ use crate::{
     message::Message,
     proto::{
         Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, HandledKeys, InboxMemory,
-        Mark, Op, OpenPush, Position, Post, Posted, PushFacts, Released, Tick, Time,
+        Mark, Op, OpenPush, PartialConfirmation, Position, Post, Posted, PushFacts, Released, Tick,
+        Time,
         progress::Report,
         pushing::outcomes::KeptAnswer,
         pushing::repeats::{EarlierEvent, EarlierEvents, EventKind},
@@ -189,8 +190,12 @@ impl Frame {
                 let confirmed = confirmed.map(|(series, mark)| (series, Mark::new(mark)));
                 let pushes = read_pushes(header, payload)?;
                 let (has_unique_keys,) = header.read_optional().unwrap_or_default();
+                let partial = header
+                    .read_optional()
+                    .filter(PartialConfirmation::is_within_limits)
+                    .map(Box::new);
                 let post = Post::new(session, confirmed, pushes);
-                Self::Post { number, post: Post { is_done, has_unique_keys, ..post } }
+                Self::Post { number, post: Post { partial, is_done, has_unique_keys, ..post } }
             }
             kind::POSTED => {
                 let (number, stored) = header.read::<(_, Option<_>)>()?;

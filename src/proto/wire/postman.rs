@@ -15,6 +15,7 @@
 //! | client | the same with `"was": UUID` | a push that was first sent in this earlier session |
 //! | client | the same with `"fleeting": true` | a message that is neither stored nor acknowledged |
 //! | client | `{"confirm": NUMBER}` | the application has everything before this mark |
+//! | client | `{"confirm": 0, "except": [NAME]}`, optional `"mark"`, `"reading"` | a [`PartialConfirmation`] |
 //! | client | `{"confirm": 0, "had": MESSAGE ID}` | the application has everything up to this message |
 //! | node | `{"hello": 1, "session": UUID, "node": ID, "resumed": BOOL}`, optional `"series"`, `"expires"`, `"time"`, `"user"`, `"bound"`, `"subscribed"` | always the first |
 //! | node | `{"id": MESSAGE ID, "topic": NAME, "message": TEXT}`, optional `"cause"`, `"order"`, `"value"` | a message |
@@ -99,7 +100,7 @@ use self::object::Object;
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId, SortKey, TopicName},
     message::{Message, Refusal, refusal::Details},
-    proto::{Level, StoredPush},
+    proto::{Level, PartialConfirmation, StoredPush},
 };
 
 /// How many earlier sessions of a push count.
@@ -110,6 +111,12 @@ pub(crate) const HEADER: &str = "X-Exosphere-Postman";
 
 /// The header or query parameter with which a client names the cluster that it expects.
 pub(crate) const CLUSTER_ID: &str = "X-Exosphere-Cluster-Id";
+
+/// The header or query parameter of a poll that lists the topics in which its client is behind, as JSON in ASCII.
+pub(crate) const PAUSED: &str = "X-Exosphere-Paused";
+
+/// How long that list may be. A longer one is ignored.
+pub(crate) const MAX_PAUSED_BYTES: usize = 2_048;
 
 /// The version of the protocol that this crate speaks.
 pub(crate) const VERSION: u8 = 1;
@@ -126,6 +133,8 @@ pub(crate) enum FromClient {
     Fleeting { key: PushKey, message: Message },
     /// The client's application has consumed everything before the mark with this number.
     Confirm(u64),
+    /// The application is behind in some topics.
+    ConfirmPartly(PartialConfirmation),
     /// The application has consumed everything up to this message. This comes from a client that cannot wait for the
     /// next mark.
     Had(MessageId),
@@ -251,6 +260,9 @@ pub(crate) enum InvalidFrame {
     /// Fields are missing, or do not go together.
     #[error("invalid postman frame: expected `id` with `message` or `binary`, or else `confirm`")]
     Incomplete,
+    /// A confirmation leaves too many topics out.
+    #[error("invalid postman frame: more than {} topics", PartialConfirmation::MAX_TOPICS)]
+    TooManyTopics,
 }
 
 impl FromClient {
@@ -270,11 +282,16 @@ impl FromClient {
             binary: Option<Text<'a>>,
             confirm: Option<u64>,
             had: Option<String>,
+            #[serde(default)]
+            mark: u64,
+            except: Option<Vec<TopicName>>,
+            #[serde(default)]
+            reading: BTreeMap<TopicName, u64>,
             was: Option<String>,
             #[serde(default)]
             fleeting: bool,
         }
-        let Fields { id, message, binary, confirm, had, was, fleeting } =
+        let Fields { id, message, binary, confirm, had, mark, except, reading, was, fleeting } =
             serde_json::from_str(text)?;
         let (key, message) = match (id, message, binary, confirm) {
             (Some(key), Some(message), None, None) => (key, Message::text(text_of(message))),
@@ -284,6 +301,13 @@ impl FromClient {
                 (key, Message::binary(bytes))
             }
             (None, None, None, Some(0)) if had.is_some() => return Ok(Self::Had(parse(had)?)),
+            (None, None, None, Some(0)) if except.is_some() => {
+                let partial = PartialConfirmation { mark, except: required(except)?, reading };
+                if !partial.is_within_limits() {
+                    return Err(InvalidFrame::TooManyTopics);
+                }
+                return Ok(Self::ConfirmPartly(partial));
+            }
             (None, None, None, Some(number)) => return Ok(Self::Confirm(number)),
             _ => return Err(InvalidFrame::Incomplete),
         };
@@ -309,6 +333,11 @@ impl FromClient {
             }
             Self::Had(id) => out.field("confirm", 0).plain("had", id.digits()),
             Self::Confirm(number) => out.field("confirm", number),
+            Self::ConfirmPartly(PartialConfirmation { mark, except, reading }) => out
+                .field("confirm", 0)
+                .field("mark", mark)
+                .field("except", except)
+                .optional("reading", &(!reading.is_empty()).then_some(reading)),
         };
         out.end(str::to_owned)
     }

@@ -25,7 +25,8 @@ use crate::{
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::{Message, Refusal},
     proto::{
-        Attached, Batch, Close, CloseCode, Entry, Gap, Mark, Position, StoredPush,
+        Attached, Batch, Close, CloseCode, Entry, Gap, Mark, PartialConfirmation, Position,
+        StoredPush,
         wire::postman::{FromClient, FromNode, NamedCause, Shown},
     },
     server::{
@@ -69,6 +70,8 @@ pub(in crate::server) enum Decoded {
     Fleeting(Message),
     /// The client's application has received everything before this mark.
     Confirmed(Mark),
+    /// The client's application is behind in some topics.
+    ConfirmedPartly(PartialConfirmation),
     /// The client's application has received everything up to this message.
     LastReceived(MessageId),
     /// A heartbeat of the client.
@@ -288,6 +291,7 @@ impl Dialect {
                 Ok(FromClient::Push { key, message, was }) => Ok(Decoded::Push(key, message, was)),
                 Ok(FromClient::Fleeting { message, .. }) => Ok(Decoded::Fleeting(message)),
                 Ok(FromClient::Confirm(number)) => Ok(Decoded::Confirmed(Mark::new(number))),
+                Ok(FromClient::ConfirmPartly(partial)) => Ok(Decoded::ConfirmedPartly(partial)),
                 Ok(FromClient::Had(id)) => Ok(Decoded::LastReceived(id)),
                 Err(error) => Err(Close::new(CloseCode::Protocol, error.to_string())),
             },

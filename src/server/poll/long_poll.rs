@@ -35,6 +35,9 @@ use crate::{
 /// nodes before it could read any message.
 const PRESENCE_DELAY: Duration = Duration::from_secs(2);
 
+/// How long the first poll of a series waits while topics are paused. Its client needs the hello to resume them.
+const PAUSED_HELLO_WITHIN: Duration = Duration::from_secs(1);
+
 /// A long poll and its answer.
 pub(in crate::server) struct LongPoll {
     poller: Arc<Poller>,
@@ -109,6 +112,7 @@ impl LongPoll {
         let feed = poller.feed();
         let greeting = dialect.greeting(greeting, feed.session());
         let hello = if number.is_first() { dialect.hello(feed, negotiation) } else { None };
+        poller.carry_pause_over(number, &negotiation.paused);
         // Two messages without framing would be read as one. And a client from 5.0 on that may be
         // waiting for a handshake would mistake two messages in one answer for the handshake.
         let messages = match negotiation.framing {
@@ -121,6 +125,7 @@ impl LongPoll {
         let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
         let timeout = match negotiation.heartbeat {
             _ if negotiation.purpose == Purpose::Polling => Duration::ZERO,
+            _ if hello.is_some() && !negotiation.paused.is_empty() => PAUSED_HELLO_WITHIN,
             // A postman client may ask for a shorter wait, so that browser tabs that share too few
             // connections can take turns to poll.
             AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(heartbeat),

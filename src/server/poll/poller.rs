@@ -239,6 +239,17 @@ impl Poller {
         AcceptedPoll { number, is_reconnect }
     }
 
+    /// Keeps the topics in which a client is behind out of the first answer of a series. If each poll reaches another
+    /// node, their unconfirmed messages would otherwise fill every answer.
+    pub(super) fn carry_pause_over(&self, number: PollNumber, paused: &[TopicName]) {
+        let paused = match (self.feed.series, number.0) {
+            (Some(_), 1) if !paused.is_empty() => paused,
+            (Some(_), 2) => &[],
+            _ => return,
+        };
+        self.feed.hub().with(|core, _| core.pause_before_first_mark(self.feed.key(), paused));
+    }
+
     /// Counts an answer that contains no messages. Returns false if the poll is not the newest, and
     /// so must not give this answer.
     pub(in crate::server) fn try_count_answer(&self, number: PollNumber) -> bool {

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     hub::connection::{Connection, Evidence, Transport},
-    id::SessionId,
+    id::{SessionId, TopicName},
     proto::{ClientLocation, Holder, Position, wire::postman},
     server::{ClientVersion, Framing, Parameters, poll::poller::Series},
 };
@@ -46,6 +46,8 @@ pub(crate) struct Negotiation {
     pub(crate) presence: PresenceSelection,
     /// The series of requests that this one continues, for a postman client without a WebSocket.
     pub(crate) series: Option<Series>,
+    /// The topics in which a postman client that polls is behind.
+    pub(crate) paused: Box<[TopicName]>,
     /// The name of the function that a JSONP client wants to be called.
     pub(crate) callback: Option<Callback>,
     /// The id for a new session, if it is a replacement session or the simulator chooses it. Otherwise it is random.
@@ -115,6 +117,7 @@ impl Negotiation {
                 None if parameters.has(name::SERIES) => return Err(NegotiationError::Series),
                 series => series,
             },
+            paused: paused_topics(parameters).unwrap_or_default(),
             callback: value(name::CALLBACK).and_then(|text| Callback::read(&text)),
             new_session_id: None,
             holder: Holder::default(),
@@ -323,6 +326,10 @@ impl NegotiationError {
             Self::Callback | Self::Position | Self::Series => StatusCode::BAD_REQUEST,
         }
     }
+}
+
+fn paused_topics(parameters: Parameters<'_>) -> Option<Box<[TopicName]>> {
+    serde_json::from_str(&parameters.get(postman::PAUSED, postman::MAX_PAUSED_BYTES)?).ok()
 }
 
 /// The names of the parameters, in lower case.

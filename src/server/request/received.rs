@@ -344,6 +344,7 @@ fn read(
 ) -> Result<Frames, InvalidFrame> {
     let text = str::from_utf8(body).map_err(|_| InvalidFrame::Incomplete)?;
     let mut confirmed = None;
+    let mut partial = None;
     let mut pushes = Vec::new();
     let mut fleeting = Vec::new();
     let mut duplicates = Vec::new();
@@ -361,10 +362,17 @@ fn read(
             FromClient::Confirm(number) => {
                 let Series { name, .. } = series.ok_or(InvalidFrame::Incomplete)?;
                 confirmed = Some((name, Mark::new(number)));
+                partial = None;
+            }
+            FromClient::ConfirmPartly(confirmation) => {
+                let Series { name, .. } = series.ok_or(InvalidFrame::Incomplete)?;
+                confirmed = Some((name, Mark::default()));
+                partial = Some(Box::new(confirmation));
             }
         }
     }
-    Ok(Frames { post: Post::new(session, confirmed, pushes), fleeting, duplicates })
+    let post = Post { partial, ..Post::new(session, confirmed, pushes) };
+    Ok(Frames { post, fleeting, duplicates })
 }
 
 impl From<&ReceiveError> for Response<Body> {

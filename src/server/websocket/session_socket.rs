@@ -432,6 +432,10 @@ impl SessionProtocol {
             }
             Decoded::Heartbeat => self.call_handler(Call::Heartbeat),
             Decoded::Confirmed(mark) => self.acknowledge(mark),
+            Decoded::ConfirmedPartly(partial) => {
+                self.pending_mark.take_if(|(mark, _)| mark.get() == partial.mark);
+                self.feed.hub().with(|core, _| core.acknowledge_partly(self.feed.key(), &partial));
+            }
             Decoded::LastReceived(id) if self.last_written_id == Some(id) => self.acknowledge_all(),
             Decoded::LastReceived(_) => {}
             Decoded::Push(key, _, earlier_sessions)
@@ -465,12 +469,11 @@ impl SessionProtocol {
         }
     }
 
-    /// Acknowledges what the client was asked to confirm. Any other mark has no effect.
+    /// Acknowledges what the client was asked to confirm. It may have confirmed that mark for some topics before.
     fn acknowledge(&mut self, confirmed: Mark) {
-        if let Some((mark, _)) = self.pending_mark.take_if(|(mark, _)| *mark == confirmed) {
-            trace!(number = mark.get(), "client acknowledged the messages up to a mark");
-            self.feed.acknowledge(mark);
-        }
+        self.pending_mark.take_if(|(mark, _)| *mark == confirmed);
+        trace!(number = confirmed.get(), "client acknowledged the messages up to a mark");
+        self.feed.acknowledge(confirmed);
     }
 
     /// Acknowledges everything that was written: up to the pending request to confirm (`pending_mark`), and all after

@@ -11,6 +11,7 @@ use crate::{
         Cursor, Position, TopicKey, TopicLog, TopicState,
         readers::{
             batch::{Batch, Budget},
+            confirmation::OwedMarks,
             log_reader::{LogReader, Next, Relevance},
         },
     },
@@ -32,6 +33,9 @@ pub(super) struct Reader {
     /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
     pub(super) is_lent: bool,
     pub(super) permission: ReadPermission,
+    /// True while the client takes no stored messages of this topic.
+    pub(super) is_paused: bool,
+    pub(super) owed: OwedMarks,
 }
 
 /// Whether a connection may read a topic.
@@ -52,11 +56,20 @@ pub(super) struct ReadOutcome {
 }
 
 impl Reader {
+    /// Pauses or resumes the reader. What the log has dropped during a pause is a gap, and makes no client slow.
+    pub(super) fn set_paused(&mut self, is_paused: bool, topic: &TopicState) {
+        let was_paused = std::mem::replace(&mut self.is_paused, is_paused);
+        if was_paused && self.is_overtaken(topic) {
+            self.log.cursor = Cursor::default();
+        }
+    }
+
     /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
     /// not affected: it starts at the oldest kept message. A lent reader is checked when its loan ends.
     pub(super) fn is_overtaken(&self, topic: &TopicState) -> bool {
         let is_begun = self.log.cursor != Cursor::default() && !self.is_lent;
         is_begun
+            && !self.is_paused
             && self.log.cursor < topic.log.start()
             && !self.log.given.includes(topic.log.lost())
     }
