@@ -13,7 +13,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt};
 use http_body_util::Full;
 use percent_encoding::percent_decode_str;
 use rustls::{ClientConfig, pki_types::ServerName};
@@ -372,16 +372,28 @@ impl Connector {
         }
         let stream = self.open(&dial.address, resolved, Some(shared)).await?;
         let request = Self::upgrade(dial, credentials)?;
-        let config = WebSocketConfig::default()
-            .read_buffer_size(READ_BUFFER_BYTES)
-            .write_buffer_size(WRITE_BUFFER_BYTES)
-            .max_message_size(Some(MAX_FRAME_BYTES))
-            .max_frame_size(Some(MAX_FRAME_BYTES));
-        match client_async_with_config(request, stream, Some(config)).await {
+        match client_async_with_config(request, stream, Some(socket_config())).await {
             Ok((socket, _)) => Ok(Some(socket)),
             Err(tungstenite::Error::Http(answer)) if may_poll(answer.status()) => Ok(None),
             Err(err) => Err(err),
         }
+    }
+
+    /// Returns whether a WebSocket gets through to a node, which closes it at once. The node touches no session, and
+    /// does not ask its application. The credentials are for a proxy.
+    pub(super) async fn probe_websocket(
+        &self,
+        address: &Address,
+        credentials: &HeaderMap,
+    ) -> Result<bool, tungstenite::Error> {
+        let stream = self.open(address, &address.look_up().await?, None).await?;
+        let mut request = address.uri.clone().into_client_request()?;
+        let protocol_headers = [(postman::HEADER, Some(PROBE.to_owned()))];
+        request.headers_mut().extend(Self::headers(address, credentials, &protocol_headers)?);
+        let (mut socket, _) =
+            client_async_with_config(request, stream, Some(socket_config())).await?;
+        // Some proxies pass the upgrade, and no frames.
+        Ok(matches!(socket.next().await, Some(Ok(tungstenite::Message::Close(_)))))
     }
 
     /// Returns the request for a WebSocket, with the session and the position to continue from.
@@ -444,6 +456,14 @@ impl Connector {
 pub(super) const TRACKING_ID: &str = "X-Atmosphere-tracking-id";
 pub(super) const PROBE: &str = "probe";
 pub(super) const POSITION: &str = "X-Exosphere-Position";
+
+fn socket_config() -> WebSocketConfig {
+    WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .write_buffer_size(WRITE_BUFFER_BYTES)
+        .max_message_size(Some(MAX_FRAME_BYTES))
+        .max_frame_size(Some(MAX_FRAME_BYTES))
+}
 
 /// Returns whether to fall back to polling after a WebSocket upgrade failed with this status.
 ///

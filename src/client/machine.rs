@@ -51,7 +51,7 @@ use crate::{
     id::{NodeId, PushKey, SessionId},
     message::{Message, Refusal},
     proto::{
-        CloseCode, Position,
+        Backoff, CloseCode, Position,
         dice::Dice,
         wire::postman::{FromClient, FromNode},
     },
@@ -106,6 +106,8 @@ pub(super) struct ClientMachine {
     fleeting_sent: u64,
     /// The last request with which the client has tested its polls.
     poll_test_key: Option<PushKey>,
+    /// How many probes the client has planned since it last had a WebSocket.
+    pub(super) websocket_probes: u32,
     dice: Dice,
 }
 
@@ -165,6 +167,9 @@ impl ClientMachine {
     /// How many kinds of fleeting messages may wait. At the limit, the oldest is dropped.
     const MAX_FLEETING: usize = 32;
 
+    /// The pauses before a client that has fallen back to polls probes for a WebSocket.
+    const WEBSOCKET_BACKOFF: Backoff = Backoff::from_millis(2_000, 60_000);
+
     /// Creates the state machine of a client that has no session yet, and is due to connect at once.
     pub(super) fn new(config: &Config, now: Instant) -> Self {
         let mut dice = Dice::new(config.seed);
@@ -199,6 +204,7 @@ impl ClientMachine {
             unsent_fleeting: VecDeque::new(),
             fleeting_sent: 0,
             poll_test_key: None,
+            websocket_probes: 0,
             dice,
         }
     }
@@ -328,12 +334,32 @@ impl ClientMachine {
             self.outbox.handle_timeout(&mut self.dice, self.wait_clock.read(now));
             self.sync_channels(now);
             if self.renewal.take_due(now) {
-                if self.renewal.fetches_first {
-                    self.renewal.needs_fetch = true;
-                } else {
-                    self.reconnect(now);
-                }
+                self.replace_connection(now);
             }
+        }
+    }
+
+    /// Returns how long a polling client waits before its next probe for a WebSocket.
+    pub(super) fn plan_websocket_probe(&mut self) -> Duration {
+        let pause = Self::WEBSOCKET_BACKOFF.pause(self.websocket_probes);
+        self.websocket_probes = self.websocket_probes.saturating_add(1);
+        self.dice.shorten(pause)
+    }
+
+    /// Replaces the polls by a new connection, as a renewal does. The application notices nothing.
+    pub(super) fn handle_websocket_works(&mut self, now: Instant) {
+        if self.is_live() {
+            self.attempt_abandoned_at = Some(now); // The last poll may still be on its way.
+            self.replace_connection(now);
+        }
+    }
+
+    /// Reconnects as soon as the client has the headers for that.
+    fn replace_connection(&mut self, now: Instant) {
+        if self.renewal.fetches_first {
+            self.renewal.needs_fetch = true;
+        } else {
+            self.reconnect(now);
         }
     }
 

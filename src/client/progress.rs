@@ -91,7 +91,7 @@ impl WaitClock {
         (!self.is_held()).then(|| shown + self.stopped_by(self.arriving_until))
     }
 
-    const fn is_held(&self) -> bool {
+    pub(super) const fn is_held(&self) -> bool {
         self.is_receiving || self.is_posting
     }
 

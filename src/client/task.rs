@@ -379,6 +379,7 @@ impl ClientTask {
             () = self.run_timers() => {}
             lost = &mut reading => return lost,
             lost = polls.write() => return lost,
+            never = self.return_to_websocket(endpoint), if !self.connector.only_polls => match never {},
         }
         let closed = self.shared.read(|machine| {
             let has_reached_session = machine.connection != hellos_before;
@@ -391,11 +392,29 @@ impl ClientTask {
         ConnectionLoss::Ended
     }
 
+    /// Probes beside the polls whether WebSockets get through, and replaces the connection once they do.
+    async fn return_to_websocket(&self, endpoint: &Endpoint) -> Infallible {
+        loop {
+            sleep(self.shared.update_without_waking(|machine, _| machine.plan_websocket_probe()))
+                .await;
+            let credentials = endpoint.credentials.lock().clone();
+            // Boxed, so that a client reserves no memory for this rare request.
+            let probe = Box::pin(self.connector.probe_websocket(&endpoint.address, &credentials));
+            let works = matches!(timeout(ProbeRace::PROBE_WITHIN, probe).await, Ok(Ok(true)));
+            if works {
+                // A new connection would begin a long transfer again.
+                self.shared.until(|machine| (!machine.wait_clock.is_held()).then_some(())).await;
+                self.shared.handle(ClientMachine::handle_websocket_works);
+            }
+        }
+    }
+
     /// Reads, writes and handles timeouts until the connection is lost or given up.
     ///
     /// If the client has ended or given up its session, then sends a normal close frame. Returns `Ended` if that was
     /// sent in time.
     async fn exchange(&self, socket: Socket) -> ConnectionLoss {
+        self.shared.update_without_waking(|machine, _| machine.websocket_probes = 0);
         let (mut sink, stream) = socket.split();
         let lost = tokio::select! {
             biased;
