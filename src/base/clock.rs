@@ -1,8 +1,6 @@
 //! The one place that reads the clock.
 
-use std::time::Instant;
-#[cfg(feature = "node")]
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 /// Returns the current time of the runtime, which a test can pause.
 #[expect(clippy::disallowed_methods, reason = "this is the place")]
@@ -21,10 +19,9 @@ pub(crate) fn is_paused() -> bool {
 }
 
 /// Returns the calendar time, for limits that are dates. It may jump.
-#[cfg(feature = "node")]
 #[expect(clippy::disallowed_methods, reason = "this is the place")]
 pub(crate) fn calendar() -> SystemTime {
-    #[cfg(feature = "sim")]
+    #[cfg(all(feature = "node", feature = "sim"))]
     if let Some((time, at)) = SET_CALENDAR.get() {
         return time + now().saturating_duration_since(at);
     }
@@ -32,7 +29,6 @@ pub(crate) fn calendar() -> SystemTime {
 }
 
 /// Returns the calendar time in milliseconds since 1970.
-#[cfg(feature = "node")]
 pub(crate) fn unix_millis() -> u64 {
     let since = calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

@@ -18,6 +18,7 @@
 //! A request travels as a *question*: a push that awaits an answer. A channel is *deferred* if the node's last answer
 //! was to ask again.
 
+mod deploys;
 mod holds;
 mod moves;
 mod stall;
@@ -51,7 +52,10 @@ use crate::{
     },
 };
 
-pub(super) use self::holds::{Hold, Holder};
+pub(super) use self::{
+    deploys::is_missing_channel,
+    holds::{Hold, Holder},
+};
 
 /// How many origins of a channel's messages a request names.
 const MAX_ORIGINS: usize = 256;
@@ -70,11 +74,11 @@ pub(super) struct Channels {
     pending_request: Option<(PushKey, Vec<String>)>,
     /// The last request, while only one node may have it.
     unreplicated: Option<UnreplicatedRequest>,
-    asked_at: Option<Instant>,
     answered_at: Option<Instant>,
     /// False if no channel has changed since the last call of `sync`.
     may_need_request: bool,
-    retry_at: Option<Instant>,
+    /// True if the node's version keeps channels apart. It then also answers a request while some guards still run.
+    node_keeps_apart: bool,
     /// True if the node wants a newer credential.
     needs_renewal: bool,
     results: VecDeque<(String, Result<(), SubscribeError>)>,
@@ -97,6 +101,11 @@ struct Channel {
     has_requested_renewal: bool,
     /// True if the node's last answer was to ask again.
     is_deferred: bool,
+    /// No request names this channel before then.
+    retry_at: Option<Instant>,
+    asked_at: Option<Instant>,
+    /// Whether the channel has its own order. `None` while only nodes of earlier versions have accepted it.
+    is_apart: Option<bool>,
     guard_failures: Option<GuardFailures>,
 }
 
@@ -181,6 +190,7 @@ impl Channels {
         if let Some(channel) = self.by_name.get_mut(name) {
             channel.phase = Phase::Leaving;
             channel.is_deferred = false;
+            channel.retry_at = None;
             channel.guard_failures = None;
             channel.needs_request = true;
             self.may_need_request = true;
@@ -216,9 +226,19 @@ impl Channels {
         Some(&self.open(name)?.start)
     }
 
-    /// Returns the pending request that reopens channels. Pushes wait for it, or the client would miss their events.
-    pub(super) fn reopening_request(&self) -> Option<&PushKey> {
-        self.pending_request.as_ref().filter(|_| self.is_reopening()).map(|(key, _)| key)
+    /// Returns whether a pending request reopens channels. Pushes wait for it, or the client would miss their events.
+    pub(super) fn has_reopening_request(&self) -> bool {
+        self.pending_request.is_some() && self.is_reopening()
+    }
+
+    /// Returns whether the calls to a channel have an order of their own.
+    pub(super) fn is_apart(&self, name: &str) -> bool {
+        self.by_name.get(name).is_some_and(|channel| channel.is_apart == Some(true))
+    }
+
+    /// Returns whether the calls to a channel must wait, because the client would miss their events.
+    pub(super) fn is_joining(&self, name: &str) -> bool {
+        self.is_rejoining(name) || self.by_name.get(name).is_some_and(Channel::is_reopening)
     }
 
     pub(super) fn is_rejoining(&self, name: &str) -> bool {
@@ -231,11 +251,7 @@ impl Channels {
     }
 
     fn is_reopening(&self) -> bool {
-        self.by_name.iter().any(|(name, channel)| {
-            channel.history_size.is_some()
-                && self.is_opening(name)
-                && channel.stall_refusal().is_none()
-        })
+        self.by_name.values().any(Channel::is_reopening)
     }
 
     fn open(&self, name: &str) -> Option<&Open> {
@@ -245,9 +261,20 @@ impl Channels {
 
 /// Handlers of the node's frames.
 impl Channels {
+    /// Records the node's version. After an upgrade, asks once more for each open channel, to learn if it is apart.
+    pub(super) fn handle_node_version(&mut self, keeps_apart: bool) {
+        self.node_keeps_apart = keeps_apart;
+        for channel in self.by_name.values_mut().filter(|channel| channel.is_apart.is_none()) {
+            channel.needs_request |= keeps_apart && matches!(channel.phase, Phase::Open(_));
+        }
+    }
+
     /// Marks the channels to request again: the read-only ones on a new connection, and all in a new session.
     pub(super) fn handle_hello(&mut self, is_new_connection: bool, is_new_session: bool) {
-        (self.may_need_request, self.retry_at) = (true, None);
+        self.may_need_request = true;
+        for channel in self.by_name.values_mut() {
+            channel.retry_at = None;
+        }
         for channel in self.by_name.values_mut().filter(|_| is_new_connection) {
             if let Some(failures) = &mut channel.guard_failures {
                 failures.is_overdue = false;
@@ -331,7 +358,9 @@ impl Channels {
         self.answered_at = Some(now);
         let Some(outcomes) = answer.and_then(|answer| answer.parse_json::<Vec<Outcome>>().ok())
         else {
-            self.retry_at = Some(now + RETRY_AFTER);
+            for channel in self.by_name.values_mut() {
+                channel.retry_at = Some(now + RETRY_AFTER);
+            }
             return self.mark_all_due();
         };
         for name in left {
@@ -344,16 +373,19 @@ impl Channels {
             }
         }
         for outcome in outcomes {
+            if let Some(refusal) = refusal_of(&outcome)
+                && self.try_keep_missing(&outcome.topic, &refusal, inbox, now)
+            {
+                continue;
+            }
             let is_deferred = outcome.again && outcome.error.is_some();
             let channel = self.by_name.get_mut(&outcome.topic);
             if let Some(channel) =
                 channel.filter(|channel| !matches!(channel.phase, Phase::Leaving))
             {
                 channel.is_deferred = is_deferred;
-                channel.note_failure(&outcome, self.asked_at.unwrap_or(now), now);
-            }
-            if is_deferred {
-                self.retry_at.get_or_insert(now + RETRY_AFTER);
+                channel.retry_at = is_deferred.then(|| now + RETRY_AFTER);
+                channel.note_failure(&outcome, channel.asked_at.unwrap_or(now), now);
             }
             self.handle_outcome(outcome, session, inbox);
         }
@@ -373,6 +405,11 @@ impl Channels {
         channel.has_requested_renewal &= outcome.error.is_some();
         channel.needs_request |= outcome.again;
         channel.is_joined |= outcome.joined;
+        if outcome.apart {
+            channel.is_apart = Some(true);
+        } else if self.node_keeps_apart && outcome.position.is_some() {
+            channel.is_apart.get_or_insert(false);
+        }
         let mut buffered = Vec::new();
         if let Phase::Opening { buffered: all, .. } = &mut channel.phase
             && outcome.joined
@@ -410,7 +447,11 @@ impl Channels {
                     is_temporary: failed.temporary,
                 });
             }
-            if let Some(refusal) = refusal {
+            let Some(refusal) = refusal else { continue };
+            let may_return = refusal.is_temporary() || is_missing_channel(&refusal);
+            if may_return && self.by_name.get_mut(&topic).is_some_and(Channel::try_rejoin) {
+                self.may_need_request = true;
+            } else {
                 // Such news has a code on raw routes too, whose clients expect this variant.
                 let error = SubscribeError::Refused { reason: refusal.reason().to_owned() };
                 self.end(topic, &refusal, error, inbox);
@@ -452,32 +493,35 @@ impl Channels {
 
     /// Queues a request that subscribes to or leaves the changed channels, unless an earlier request is still pending.
     ///
-    /// Also waits until a scheduled retry is due. A request names a limited number of channels, and the others follow
-    /// in the next one.
+    /// Leaves out the channels whose retry is not due. A request names a limited number of channels: those that no
+    /// request has named for the longest time.
     pub(super) fn sync(
         &mut self,
         questions: &mut ClientQuestions,
         seen: &DuplicateFilter,
         now: Instant,
     ) {
-        self.retry_at.take_if(|at| *at <= now);
+        for channel in self.by_name.values_mut() {
+            self.may_need_request |= channel.retry_at.take_if(|at| *at <= now).is_some();
+        }
         if self.pending_request.take_if(|(key, _)| !questions.is_open(key)).is_some() {
             self.mark_all_due();
         }
-        if self.pending_request.is_some()
-            || self.retry_at.is_some()
-            || !mem::take(&mut self.may_need_request)
-        {
+        if self.pending_request.is_some() || !mem::take(&mut self.may_need_request) {
             return;
         }
         let mut request = Request::default();
-        // A failing guard may take seconds, so it shares no request with a channel that may succeed.
-        let has_healthy =
-            self.by_name.values().any(|channel| channel.needs_request && !channel.is_deferred);
-        let is_next = |channel: &Channel| {
-            channel.needs_request && !(has_healthy && channel.guard_failures.is_some())
-        };
-        for (name, channel) in self.by_name.iter_mut().filter(|(_, channel)| is_next(channel)) {
+        let is_due = |channel: &Channel| channel.needs_request && channel.retry_at.is_none();
+        let mut due: Vec<_> =
+            self.by_name.iter_mut().filter(|(_, channel)| is_due(channel)).collect();
+        // An earlier version waits for all guards, so a failing one shares no request with one that may succeed.
+        let is_healthy =
+            |channel: &Channel| !channel.is_deferred && channel.guard_failures.is_none();
+        if !self.node_keeps_apart && due.iter().any(|(_, channel)| is_healthy(channel)) {
+            due.retain(|(_, channel)| channel.guard_failures.is_none());
+        }
+        due.sort_by_key(|(_, channel)| channel.asked_at);
+        for (name, channel) in due {
             match channel.wanted(name, seen) {
                 Some(wanted) if request.subscribe.len() < REQUEST_CHANNELS => {
                     request.subscribe.push(wanted);
@@ -488,6 +532,7 @@ impl Channels {
                 _ => continue,
             }
             channel.needs_request = false;
+            channel.asked_at = Some(now);
         }
         if request != Request::default() {
             let left = request.unsubscribe.clone();
@@ -496,7 +541,6 @@ impl Channels {
             let key = questions.ask(Envelope::Request(request).encode());
             self.unreplicated = Some(UnreplicatedRequest { key: key.clone(), since: now, names });
             self.pending_request = Some((key, left));
-            self.asked_at = Some(now);
         }
     }
 
@@ -509,7 +553,7 @@ impl Channels {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.retry_at
+        self.by_name.values().filter_map(|channel| channel.retry_at).min()
     }
 
     /// Clears the node's request for a newer credential. Returns true if there was one, so the client should reconnect.
@@ -536,6 +580,9 @@ impl Channel {
             history_size: None,
             has_requested_renewal: false,
             is_deferred: false,
+            retry_at: None,
+            asked_at: None,
+            is_apart: None,
             guard_failures: None,
         }
     }
@@ -651,6 +698,26 @@ impl Channel {
                 to: position.to_owned(),
             });
         }
+    }
+
+    /// Prepares to join the topic again, which the session has left. Returns false unless the channel once was open.
+    fn try_rejoin(&mut self) -> bool {
+        match &mut self.phase {
+            Phase::Open(open) => {
+                open.session = None;
+                open.is_rejoining = true;
+            }
+            Phase::Opening { buffered, .. } if self.history_size.is_some() => buffered.clear(),
+            Phase::Opening { .. } | Phase::Leaving => return false,
+        }
+        self.needs_request = true;
+        true
+    }
+
+    fn is_reopening(&self) -> bool {
+        self.history_size.is_some()
+            && matches!(self.phase, Phase::Opening { .. })
+            && self.stall_refusal().is_none()
     }
 
     fn mark_rights_outdated(&mut self) {

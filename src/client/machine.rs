@@ -39,6 +39,7 @@ use super::{
     channels::Channels,
     connector::Address,
     current_user::{CurrentUser, SentCounts},
+    deadlines::NodeClock,
     errors::ConnectError,
     handle::ConnectionState,
     inbox::{ConnectionNumber, Event, ReceiveQueue},
@@ -68,6 +69,10 @@ pub(super) struct ClientMachine {
     pub(super) current_user: CurrentUser,
     pub(super) outbox: Outbox,
     pub(super) questions: ClientQuestions,
+    /// True if the next turn to send belongs to the channels that have their own order.
+    has_common_sent_last: bool,
+    /// `None` if the node is of a version without deadlines.
+    node_clock: Option<NodeClock>,
     /// True if the application answers questions. Otherwise it gets them as messages.
     pub(super) answers_questions: bool,
     /// True if `ask` reports a handler's failure and its refusal as different errors.
@@ -181,6 +186,8 @@ impl ClientMachine {
             current_user: CurrentUser::default(),
             outbox: Outbox::new(config.ack_interval, &mut dice),
             questions: ClientQuestions::new(&mut dice),
+            has_common_sent_last: false,
+            node_clock: None,
             answers_questions: false,
             reports_handler_failures: false,
             is_node_version_old: false,
@@ -455,13 +462,23 @@ impl ClientMachine {
         (!self.is_ended()).then(|| self.outbox.push(message))
     }
 
-    /// Queues a question to the handler.
-    pub(super) fn ask(&mut self, message: Message) -> Result<PushKey, Unanswered> {
-        match (self.is_ended(), self.is_node_version_old) {
-            (true, _) => Err(Unanswered::SessionOver),
-            (false, true) => Err(Unanswered::OldNode),
-            (false, false) => Ok(self.questions.ask_after(self.outbox.serials(), message)),
+    /// Queues a question to the handler. Only a call may have a `deadline`, which is on the wait clock.
+    pub(super) fn ask(
+        &mut self,
+        message: Message,
+        deadline: Option<Instant>,
+    ) -> Result<PushKey, Unanswered> {
+        if self.is_ended() {
+            return Err(Unanswered::SessionOver);
         }
+        if self.is_node_version_old {
+            return Err(Unanswered::OldNode);
+        }
+        let after = self.outbox.serials();
+        Ok(match self.apart_channel_of(&message) {
+            Some(channel) => self.questions.ask_apart(channel, after, message.clone(), deadline),
+            None => self.questions.ask_after(after, message),
+        })
     }
 
     /// Sends a message once, if there is a connection. It replaces one that is not sent yet.

@@ -139,10 +139,14 @@ impl Outbox {
 
     /// Returns the serial of the first push that is not sent on this connection. That push may not be made yet.
     pub(super) fn first_unsent(&self) -> PushSerial {
+        self.unsent().next().map_or(self.serials + 1, |(serial, _)| *serial)
+    }
+
+    /// Returns the pushes that are not sent on this connection, in their order.
+    pub(super) fn unsent(&self) -> impl Iterator<Item = &(PushSerial, Message)> {
         let sent =
             self.queue_index(self.next_to_send).expect("the cursor is not before the oldest push");
-        let first = self.queue.range(sent..).flatten().next();
-        first.map_or(self.serials + 1, |(serial, _)| *serial)
+        self.queue.range(sent..).flatten()
     }
 
     /// Handles an acknowledgement: a node has stored this push and all before it.

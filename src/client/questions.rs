@@ -1,24 +1,29 @@
 //! Tracks pending questions in both directions: from the client to the handler, and to the client.
 //!
 //! A question, and an answer to one, is a push with a key of its own. It is sent again on each new connection, until a
-//! node has stored it. Unlike other pushes, it can be cancelled. A question of the application keeps its place among
-//! the pushes. Answers and requests about channels reach no handler, so they need none.
+//! node has stored it. Unlike other pushes, it can be cancelled. Its [`Order`] says what it may overtake.
 //!
 //! A handler's answer may arrive before the acknowledgement. The question is still resent in that session, because
 //! its node may die with the only copy of the handler's events.
 //!
 //! A *change* is a call, or a change of a shared state: a question that a new session must not handle again.
 
+mod backlog;
+mod withdrawals;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt,
     ops::Range,
     sync::Arc,
+    time::Instant,
 };
 
 use futures_util::future::BoxFuture;
 
+use self::{backlog::Backlog, withdrawals::Withdrawals};
 use super::{
+    deadlines::with_deadline,
     errors::{CallError, SubscribeError},
     outbox::PushSerial,
 };
@@ -26,6 +31,7 @@ use crate::{
     id::{PushKey, SessionId},
     message::{AnswerError, Message, Refusal},
     proto::{
+        Level,
         dice::Dice,
         wire::{MAX_MESSAGE_BYTES, channels::Envelope, postman::FromClient},
     },
@@ -90,12 +96,14 @@ impl From<Unanswered> for CallError {
 pub(super) struct ClientQuestions {
     run_id: u64,
     questions_asked: u64,
-    /// The questions that wait for an answer. The value is true once a node has stored the question.
-    open: BTreeMap<PushKey, bool>,
+    /// The questions that wait for an answer. Each has a level once a node has stored it.
+    open: BTreeMap<PushKey, Option<Level>>,
     /// The calls and the changes of shared states that were never sent.
     pub(super) changes: BTreeSet<PushKey>,
-    /// The questions and answers that no node is known to have stored.
+    /// The questions and answers that no node is known to have stored, except those that wait in the backlog.
     unacknowledged: VecDeque<UnacknowledgedQuestion>,
+    backlog: Backlog<UnacknowledgedQuestion>,
+    withdrawals: Withdrawals,
     answered: VecDeque<(PushKey, Answer)>,
     /// The questions to the client that its application has not received, by their ids.
     incoming: VecDeque<(String, Message)>,
@@ -105,11 +113,52 @@ pub(super) struct ClientQuestions {
 struct UnacknowledgedQuestion {
     key: PushKey,
     message: Message,
-    /// For a question of the application, the last push before it.
-    preceding_push: Option<PushSerial>,
+    order: Order,
+    /// When the caller gives up, on the wait clock.
+    deadline: Option<Instant>,
+    /// The deadline on the node's clock, from when the question is first sent until it is answered.
+    until: Option<u64>,
     /// True once it is sent on this connection.
     is_sent: bool,
     first_sent: FirstSent,
+}
+
+impl UnacknowledgedQuestion {
+    const fn new(key: PushKey, message: Message, order: Order) -> Self {
+        let first_sent = FirstSent::Nowhere;
+        Self { key, message, order, deadline: None, until: None, is_sent: false, first_sent }
+    }
+
+    fn is_unsent_to(&self, channel: &str) -> bool {
+        !self.is_sent && Envelope::topic_of(&self.message) == Some(channel)
+    }
+
+    /// Returns the frame. A resent change names the session in which it was first sent, so that no node handles it twice.
+    fn frame(&self) -> FromClient {
+        let push = |message, was| FromClient::Push { key: self.key.clone(), message, was };
+        // The node would close the connection for a frame that an addition makes too long.
+        let fits = |frame: &FromClient| frame.encode().len() <= MAX_MESSAGE_BYTES;
+        let was = match self.first_sent {
+            FirstSent::In(earlier) if fits(&push(self.message.clone(), vec![earlier])) => {
+                vec![earlier]
+            }
+            _ => Vec::new(),
+        };
+        let timed = self.until.and_then(|until| with_deadline(&self.message, until));
+        let timed = timed.map(|message| push(message, was.clone())).filter(fits);
+        timed.unwrap_or_else(|| push(self.message.clone(), was))
+    }
+}
+
+/// What a question must not overtake. `after` is the last push that was made before it.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Order {
+    /// Nothing: answers and requests about channels reach no handler.
+    None,
+    /// All pushes, and the other questions of this order. Raw routes and earlier versions have it.
+    Common { after: PushSerial },
+    /// The pushes and questions to its own channel.
+    OfChannel { after: PushSerial },
 }
 
 /// Where a change was first sent. A node does not accept it again if that session had it.
@@ -143,12 +192,48 @@ impl ClientQuestions {
     /// Queues a question to the handler, between the push with this serial and the next one.
     pub(super) fn ask_after(&mut self, push: PushSerial, message: Message) -> PushKey {
         let key = self.open_next();
-        self.queue(key.clone(), message, Some(push));
+        let order = Order::Common { after: push };
+        self.unacknowledged.push_back(UnacknowledgedQuestion::new(key.clone(), message, order));
+        key
+    }
+
+    /// Does the same as [`ask_after`](Self::ask_after) for a channel that has its own order.
+    pub(super) fn ask_apart(
+        &mut self,
+        channel: &str,
+        push: PushSerial,
+        message: Message,
+        deadline: Option<Instant>,
+    ) -> PushKey {
+        let key = self.open_next();
+        let bytes = message.len();
+        let order = Order::OfChannel { after: push };
+        let mut call = UnacknowledgedQuestion::new(key.clone(), message, order);
+        call.deadline = deadline;
+        self.backlog.push(channel, key.clone(), call, bytes);
         key
     }
 
     /// Cancels a question that has no answer yet, so that it is not sent any more.
     pub(super) fn forget(&mut self, key: &PushKey) {
+        // A stored question keeps its place until its answer comes.
+        if !self.is_stored(key) {
+            self.backlog.remove(key);
+        }
+        self.close(key);
+    }
+
+    /// Cancels a call to a channel that has its own order. If the call was sent, asks the node not to begin it.
+    pub(super) fn withdraw(&mut self, key: &PushKey) {
+        if self.backlog.is_waiting(key) {
+            self.backlog.remove(key);
+        } else if self.is_open(key) {
+            self.withdrawals.calls.push(key.clone());
+        }
+        self.close(key);
+    }
+
+    fn close(&mut self, key: &PushKey) {
         if self.open.remove(key).is_some() {
             self.changes.remove(key);
             self.unacknowledged.retain(|unacknowledged| unacknowledged.key != *key);
@@ -180,6 +265,22 @@ impl ClientQuestions {
         }
     }
 
+    /// Handles a session that continues on another node. If the previous node `was_lost`, the calls that only it had
+    /// may never be answered, so they give their places up.
+    pub(super) fn handle_move(&mut self, was_lost: bool) {
+        self.repeat_withdrawals();
+        if was_lost {
+            let may_survive = |stored: &Option<Level>| *stored != Some(Level::Local);
+            self.backlog.retain(|key| self.open.get(key).is_some_and(may_survive));
+        }
+    }
+
+    /// Handles a gap in the session's private topic, which may have held the answer to any stored question.
+    pub(super) fn handle_lost_answers(&mut self) {
+        self.forget_withdrawal_request();
+        self.backlog.retain(|key| self.open.get(key) == Some(&None));
+    }
+
     /// Fails all open questions, because the node is of an earlier version that would treat them as ordinary
     /// messages.
     pub(super) fn handle_old_node(&mut self) {
@@ -192,7 +293,7 @@ impl ClientQuestions {
     pub(super) fn handle_new_session(&mut self, earlier: SessionId) {
         self.fail_open_questions(|is_stored| is_stored, &Unanswered::SessionOver);
         self.unacknowledged.retain(|unacknowledged| {
-            unacknowledged.preceding_push.is_none() || self.open.contains_key(&unacknowledged.key)
+            unacknowledged.order == Order::None || self.open.contains_key(&unacknowledged.key)
         });
         for unacknowledged in &mut self.unacknowledged {
             if unacknowledged.first_sent == FirstSent::InThisSession {
@@ -226,6 +327,8 @@ impl ClientQuestions {
     /// Fails each unsent question to a channel for which `refusal_of` returns a refusal.
     pub(super) fn refuse_waiting<'a>(&mut self, refusal_of: impl Fn(&str) -> Option<&'a Refusal>) {
         let waiting = self.unacknowledged.iter().filter(|unacknowledged| !unacknowledged.is_sent);
+        let stalled = self.backlog.channels().filter(|channel| refusal_of(channel).is_some());
+        let waiting = waiting.chain(stalled.flat_map(|channel| self.backlog.waiting(channel)));
         let refused = waiting.filter_map(|UnacknowledgedQuestion { key, message, .. }| {
             Some((key.clone(), refusal_of(Envelope::topic_of(message)?)?.clone()))
         });
@@ -240,10 +343,10 @@ impl ClientQuestions {
     }
 
     /// Handles an acknowledgement: a node has stored this question or answer.
-    pub(super) fn handle_acknowledged(&mut self, key: &PushKey) {
+    pub(super) fn handle_acknowledged(&mut self, key: &PushKey, level: Level) {
         self.unacknowledged.retain(|unacknowledged| unacknowledged.key != *key);
-        if let Some(is_stored) = self.open.get_mut(key) {
-            *is_stored = true;
+        if let Some(stored) = self.open.get_mut(key) {
+            *stored = Some(level);
         }
     }
 
@@ -253,11 +356,14 @@ impl ClientQuestions {
     /// Stops resending it, with one exception: an application's question that got an answer stays queued until it is
     /// acknowledged.
     pub(super) fn handle_answer(&mut self, key: &PushKey, answer: Answer) {
-        let is_handled = |unacknowledged: &UnacknowledgedQuestion| {
-            unacknowledged.preceding_push.is_some() && answer.is_ok()
-        };
-        self.unacknowledged
-            .retain(|unacknowledged| unacknowledged.key != *key || is_handled(unacknowledged));
+        self.unacknowledged.retain_mut(|question| {
+            if question.key != *key {
+                return true;
+            }
+            question.until = None; // It has begun in time, and another node may have to repeat its events.
+            question.order != Order::None && answer.is_ok()
+        });
+        self.backlog.remove(key);
         self.changes.remove(key);
         if self.open.remove(key).is_some() {
             self.answered.push_back((key.clone(), answer));
@@ -273,22 +379,51 @@ impl ClientQuestions {
         }
     }
 
-    /// Returns the next question to send that the application has asked before the push with this serial.
+    /// Returns the next question of the common order, if it was asked before the push with this serial.
     pub(super) fn poll_before(&mut self, push: PushSerial) -> Option<FromClient> {
-        if self.ordered().take(Self::WINDOW).all(|question| question.is_sent) {
+        if self.is_window_full() {
             return None;
         }
-        self.poll_first(|unacknowledged| {
-            unacknowledged.preceding_push.is_some_and(|after| after < push)
-        })
+        self.poll_first(
+            |question| matches!(question.order, Order::Common { after } if after < push),
+        )
     }
 
-    /// Returns the next request or answer to send, or `only` this one.
-    pub(super) fn poll_transmit(&mut self, only: Option<&PushKey>) -> Option<FromClient> {
-        self.poll_first(|unacknowledged| {
-            unacknowledged.preceding_push.is_none()
-                && only.is_none_or(|only| *only == unacknowledged.key)
-        })
+    /// Returns the next question to a channel that has its own order.
+    ///
+    /// `may_send` gets the channel, and the last push before the question. `node_time` converts a deadline.
+    pub(super) fn poll_apart(
+        &mut self,
+        may_send: impl Fn(&str, PushSerial) -> bool,
+        node_time: impl FnOnce(Instant) -> Option<u64>,
+    ) -> Option<FromClient> {
+        if self.is_window_full() {
+            return None;
+        }
+        let unacknowledged = &self.unacknowledged;
+        let is_ready = |call: &UnacknowledgedQuestion| {
+            let Order::OfChannel { after } = call.order else { return false };
+            let channel = Envelope::topic_of(&call.message).unwrap_or_default();
+            let mut earlier = unacknowledged.iter().take_while(|other| other.key != call.key);
+            may_send(channel, after) && !earlier.any(|other| other.is_unsent_to(channel))
+        };
+        if let Some(at) = unacknowledged.iter().position(|call| !call.is_sent && is_ready(call)) {
+            return Some(self.send(at));
+        }
+        let mut call = self.backlog.poll_next(is_ready)?;
+        call.until = call.deadline.and_then(node_time);
+        self.unacknowledged.push_back(call);
+        Some(self.send(self.unacknowledged.len() - 1))
+    }
+
+    /// Returns the next request about channels, or answer to the node.
+    pub(super) fn poll_transmit(&mut self) -> Option<FromClient> {
+        self.poll_first(|question| question.order == Order::None)
+    }
+
+    /// Returns the next request about channels.
+    pub(super) fn poll_request(&mut self) -> Option<FromClient> {
+        self.poll_first(|question| question.order == Order::None && question.key.is_question())
     }
 
     /// Returns the next result of a question.
@@ -296,15 +431,26 @@ impl ClientQuestions {
         self.answered.pop_front()
     }
 
-    /// Returns the questions and answers that no node is known to have stored.
-    pub(super) fn messages(&self) -> impl Iterator<Item = &Message> {
-        self.unacknowledged.iter().map(|unacknowledged| &unacknowledged.message)
+    /// Returns the questions of the common order that no node is known to have stored.
+    pub(super) fn common_messages(&self) -> impl Iterator<Item = &Message> {
+        self.common().map(|(question, _)| &question.message)
     }
 
-    /// Returns whether the push with this serial must wait, because an earlier question is not sent yet.
+    /// Returns whether the push with this serial must wait for an earlier question of the common order.
     pub(super) fn holds_up(&self, push: PushSerial) -> bool {
-        let first_unsent = self.ordered().find(|question| !question.is_sent);
-        first_unsent.is_some_and(|question| question.preceding_push < Some(push))
+        self.common().find(|(question, _)| !question.is_sent).is_some_and(|(_, after)| after < push)
+    }
+
+    /// Returns whether a push must wait for an earlier question in the own order of its channel.
+    pub(super) fn holds_up_in(&self, channel: &str, push: PushSerial) -> bool {
+        let unsent = self.unacknowledged.iter().filter(|question| question.is_unsent_to(channel));
+        let first = unsent.chain(self.backlog.waiting(channel)).next();
+        first.is_some_and(|call| matches!(call.order, Order::OfChannel { after } if after < push))
+    }
+
+    /// Returns whether a channel has unanswered questions in an order of its own.
+    pub(super) fn has_backlog(&self, channel: &str) -> bool {
+        self.backlog.has_channel(channel)
     }
 
     /// Returns whether any question waits for its answer. Requests about channels are questions too.
@@ -319,7 +465,7 @@ impl ClientQuestions {
 
     /// Returns whether a node has stored a question that still waits for its answer.
     pub(super) fn is_stored(&self, key: &PushKey) -> bool {
-        self.open.get(key) == Some(&true)
+        self.open.get(key).is_some_and(Option::is_some)
     }
 
     /// Returns whether an incoming question waits for the client's application.
@@ -332,62 +478,60 @@ impl ClientQuestions {
         self.incoming.pop_front()
     }
 
-    /// Returns the application's unacknowledged questions.
-    fn ordered(&self) -> impl Iterator<Item = &UnacknowledgedQuestion> {
-        self.unacknowledged.iter().filter(|question| question.preceding_push.is_some())
+    /// Returns the unacknowledged questions of the common order, each with the last push before it.
+    fn common(&self) -> impl Iterator<Item = (&UnacknowledgedQuestion, PushSerial)> {
+        self.unacknowledged.iter().filter_map(|question| match question.order {
+            Order::Common { after } => Some((question, after)),
+            Order::None | Order::OfChannel { .. } => None,
+        })
+    }
+
+    fn is_window_full(&self) -> bool {
+        let sent = self.unacknowledged.iter().filter(|question| question.is_sent);
+        sent.filter(|question| question.order != Order::None).nth(Self::WINDOW - 1).is_some()
     }
 
     fn open_next(&mut self) -> PushKey {
         self.questions_asked += 1;
         let key = PushKey::question(self.run_id, self.questions_asked);
-        self.open.insert(key.clone(), false);
+        self.open.insert(key.clone(), None);
         key
     }
 
     /// Queues a request about channels or an answer. These may overtake pushes.
     fn queue_unordered(&mut self, key: PushKey, message: Message) {
-        self.queue(key, message, None);
+        self.unacknowledged.push_back(UnacknowledgedQuestion::new(key, message, Order::None));
     }
 
-    /// Queues a question or an answer for sending. An application's question has a `preceding_push`: the last one
-    /// made before it.
-    fn queue(&mut self, key: PushKey, message: Message, preceding_push: Option<PushSerial>) {
-        self.unacknowledged.push_back(UnacknowledgedQuestion {
-            key,
-            message,
-            preceding_push,
-            is_sent: false,
-            first_sent: FirstSent::Nowhere,
-        });
-    }
-
-    /// Returns the first unsent question or answer that `is_due` accepts, and marks it as sent. A resent change names
-    /// the session in which it was first sent, so that no node handles it twice.
+    /// Returns the first unsent question or answer that `is_due` accepts, and marks it as sent.
     fn poll_first(
         &mut self,
         is_due: impl Fn(&UnacknowledgedQuestion) -> bool,
     ) -> Option<FromClient> {
-        let UnacknowledgedQuestion { key, message, is_sent, first_sent, .. } = self
-            .unacknowledged
-            .iter_mut()
-            .find(|unacknowledged| !unacknowledged.is_sent && is_due(unacknowledged))?;
-        *is_sent = true;
-        if self.changes.remove(key) {
-            *first_sent = FirstSent::InThisSession;
-        }
-        let push = |was| FromClient::Push { key: key.clone(), message: message.clone(), was };
-        let FirstSent::In(earlier) = *first_sent else { return Some(push(Vec::new())) };
-        // The node would close the connection for a frame that the field makes too long.
-        let fits = push(vec![earlier]).encode().len() <= MAX_MESSAGE_BYTES;
-        Some(push(if fits { vec![earlier] } else { Vec::new() }))
+        let mut questions = self.unacknowledged.iter();
+        let at = questions.position(|question| !question.is_sent && is_due(question))?;
+        Some(self.send(at))
     }
 
-    /// Fails the open questions that `is_selected` accepts. Its argument is true if a node has stored the question.
+    fn send(&mut self, at: usize) -> FromClient {
+        let question = &mut self.unacknowledged[at];
+        question.is_sent = true;
+        if self.changes.remove(&question.key) {
+            question.first_sent = FirstSent::InThisSession;
+        }
+        question.frame()
+    }
+
+    /// Fails the open questions that `is_selected` accepts, and gives up all withdrawals. The argument of `is_selected`
+    /// is true if a node has stored the question.
     fn fail_open_questions(&mut self, is_selected: impl Fn(bool) -> bool, error: &Unanswered) {
-        for (key, _) in self.open.extract_if(.., |_, is_stored| is_selected(*is_stored)) {
+        self.forget_withdrawal_request();
+        self.withdrawals.calls.clear();
+        for (key, _) in self.open.extract_if(.., |_, stored| is_selected(stored.is_some())) {
             self.unacknowledged.retain(|unacknowledged| unacknowledged.key != key);
             self.answered.push_back((key, Err(error.clone())));
         }
+        self.backlog.retain(|key| self.open.contains_key(key));
     }
 }
 
@@ -408,7 +552,7 @@ mod tests {
     use super::*;
 
     fn sent(questions: &mut ClientQuestions) -> Vec<String> {
-        let next = || match questions.poll_transmit(None)? {
+        let next = || match questions.poll_transmit()? {
             FromClient::Push { message, .. } => message.as_text().map(str::to_owned),
             _ => None,
         };
@@ -420,7 +564,7 @@ mod tests {
         let mut questions = ClientQuestions::new(&mut Dice::new(7));
         let (first, second) = (questions.ask("a".into()), questions.ask("b".into()));
         assert_eq!(sent(&mut questions), ["a", "b"]);
-        questions.handle_acknowledged(&first);
+        questions.handle_acknowledged(&first, Level::Local);
         questions.handle_connected();
         assert_eq!(sent(&mut questions), ["b"]);
         questions.handle_answer(&second, Ok(None));
@@ -444,7 +588,7 @@ mod tests {
             questions.poll_before(1).is_some()
         };
         assert!(is_resent(|_, _| ()));
-        assert!(!is_resent(ClientQuestions::handle_acknowledged));
+        assert!(!is_resent(|questions, key| questions.handle_acknowledged(key, Level::Local)));
         assert!(!is_resent(|questions, _| questions.handle_new_session(SessionId::from_bits(1))));
         assert!(!is_resent(
             |questions, key| questions.handle_answer(key, Err(Unanswered::AcceptedEarlier))
@@ -461,7 +605,7 @@ mod tests {
         assert_eq!([1, 2].map(|push| questions.holds_up(push)), [false, true]);
         questions.ask("subscription".into());
         assert_eq!(sent(&mut questions), ["subscription"]);
-        questions.handle_acknowledged(&keys[0]);
+        questions.handle_acknowledged(&keys[0], Level::Local);
         assert!(questions.poll_before(2).is_some());
         assert!(!questions.holds_up(2));
     }
@@ -483,7 +627,7 @@ mod tests {
     fn an_answer_that_is_too_long_becomes_a_refusal() {
         let mut questions = ClientQuestions::default();
         questions.answer("1.2", Ok("x".repeat(MAX_MESSAGE_BYTES).into()));
-        let Some(FromClient::Push { key, message, .. }) = questions.poll_transmit(None) else {
+        let Some(FromClient::Push { key, message, .. }) = questions.poll_transmit() else {
             panic!("nothing is sent")
         };
         assert_eq!(key, PushKey::answer("1.2", true));

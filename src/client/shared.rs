@@ -15,16 +15,17 @@ use std::{
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{self, Notify, OwnedSemaphorePermit, Semaphore, oneshot},
-    task::coop::unconstrained,
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
     time::sleep,
 };
 
 use super::{
     channels::{Hold, Holder},
-    errors::{PushError, SubscribeError},
+    deadlines::is_expiry,
+    errors::{CallError, PushError, SubscribeError},
     machine::ClientMachine,
     outbox::{Acknowledgement, PushSerial},
+    permits::{QueueLocks, QueuePermit},
     questions::{Answer, Unanswered},
     requests::Endpoint,
 };
@@ -39,8 +40,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Mutex<LockedState>,
-    /// Serves the calls that push or ask in the order of their arrival: see [`QueuePermit`].
-    queue_lock: sync::Mutex<()>,
+    pub(super) queue_locks: QueueLocks,
     /// The free capacity of the push queue, in bytes.
     push_capacity: Arc<Semaphore>,
     /// Notified when there is something to send, or when there will be no more.
@@ -90,11 +90,6 @@ pub(super) enum InNewSession {
     NeverRunsAgain,
 }
 
-/// The right to queue the next push or question. While its holder waits for anything, all later calls wait too.
-pub(super) struct QueuePermit<'a> {
-    _guard: sync::MutexGuard<'a, ()>,
-}
-
 impl Shared {
     /// How many pushes are kept until they are acknowledged. At the limit, pushing waits.
     const MAX_PUSHES: usize = 1024;
@@ -113,7 +108,7 @@ impl Shared {
                 answer_waiters: BTreeMap::new(),
                 subscribe_waiters: BTreeMap::new(),
             }),
-            queue_lock: sync::Mutex::new(()),
+            queue_locks: QueueLocks::default(),
             push_capacity: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
             transmit: Notify::new(),
             timer: Notify::new(),
@@ -207,6 +202,22 @@ impl Shared {
         }
     }
 
+    /// Awaits a call for `within`. `call` gets the deadline, so that the node can enforce it too.
+    pub(super) async fn call_within<T, F>(
+        &self,
+        within: Duration,
+        call: impl FnOnce(Option<Instant>) -> F,
+    ) -> Result<T, CallError>
+    where
+        F: Future<Output = Result<T, CallError>>,
+    {
+        let since = self.update_without_waking(|machine, now| machine.wait_clock.read(now));
+        let answer = self.within(within, call(since.checked_add(within))).await;
+        let in_time = answer
+            .filter(|answer| !matches!(answer, Err(CallError::Refused(why)) if is_expiry(why)));
+        in_time.unwrap_or(Err(CallError::TimedOut { within }))
+    }
+
     /// Waits until `is_done` holds or the client ends. Returns false after `SUBSCRIBE_TIMEOUT`.
     pub(super) async fn wait_for_channels(&self, is_done: impl Fn(&ClientMachine) -> bool) -> bool {
         let output = self.until(|machine| (machine.is_ended() || is_done(machine)).then_some(()));
@@ -272,11 +283,9 @@ impl Shared {
         output
     }
 
-    /// Waits until all earlier calls have queued their pushes and questions.
-    pub(super) async fn acquire_permit(&self) -> Result<QueuePermit<'_>, PushError> {
-        // A task that has used up its budget would yield before it has its place in the line.
-        let guard = self.as_one_user(unconstrained(self.queue_lock.lock())).await?;
-        Ok(QueuePermit { _guard: guard })
+    /// Waits until the earlier pushes and questions of the common order are queued.
+    pub(super) async fn acquire_permit(&self) -> Result<QueuePermit, PushError> {
+        self.as_one_user(self.queue_locks.acquire()).await
     }
 
     /// Queues `message` behind those of earlier calls, once there is room.
@@ -287,7 +296,7 @@ impl Shared {
     /// Queues `message` once there is room, and releases the permit.
     pub(super) async fn push_in(
         &self,
-        _permit: QueuePermit<'_>,
+        _permit: QueuePermit,
         message: Message,
     ) -> Result<Pushed, PushError> {
         check_length(&message)?;
@@ -335,11 +344,11 @@ impl Shared {
     /// Asks the handler without a time limit, and converts a failure into an `AnswerError`.
     pub(super) async fn ask_raw(
         &self,
-        permit: QueuePermit<'_>,
+        permit: QueuePermit,
         message: Message,
         in_new_session: InNewSession,
     ) -> Result<Option<Message>, AnswerError> {
-        let answer = self.ask(permit, message, in_new_session).await;
+        let answer = self.ask(permit, message, in_new_session, None).await;
         answer.or_else(|why| {
             why.into_ask_result(self.read(|machine| machine.reports_handler_failures))
         })
@@ -348,20 +357,27 @@ impl Shared {
     /// Queues a question, and waits for its answer. Dropping the future cancels the question.
     pub(super) async fn ask(
         &self,
-        permit: QueuePermit<'_>,
+        permit: QueuePermit,
         message: Message,
         in_new_session: InNewSession,
+        deadline: Option<Instant>,
     ) -> Answer {
         let too_large = |error| match error {
             PushError::TooLarge { bytes, limit } => Unanswered::TooLarge { bytes, limit },
             _ => Unanswered::SessionOver,
         };
         check_length(&message).map_err(too_large)?;
-        let _room = self.reserve_queue_bytes(&message).await.or(Err(Unanswered::SessionOver))?;
+        // The backlog of one channel must not take the room of the others.
+        let is_apart = self.read(|machine| machine.apart_channel_of(&message).is_some());
+        let _room = if is_apart {
+            None
+        } else {
+            Some(self.reserve_queue_bytes(&message).await.or(Err(Unanswered::SessionOver))?)
+        };
         let (caller, answer) = oneshot::channel();
         let key = {
             let mut state = self.state.lock();
-            let key = state.machine.ask(message)?;
+            let key = state.machine.ask(message, deadline)?;
             if in_new_session == InNewSession::NeverRunsAgain {
                 state.machine.questions.changes.insert(key.clone());
             }
@@ -371,8 +387,16 @@ impl Shared {
         drop(permit);
         let _cancel = OnDrop::new(|| {
             let mut state = self.state.lock();
-            state.machine.questions.forget(&key);
-            state.answer_waiters.remove(&key);
+            if state.answer_waiters.remove(&key).is_none() {
+                return;
+            }
+            if is_apart && in_new_session == InNewSession::NeverRunsAgain {
+                state.machine.questions.withdraw(&key);
+            } else {
+                state.machine.questions.forget(&key);
+            }
+            drop(state);
+            self.wake_connection();
         });
         self.wake_connection();
         answer.await.unwrap_or(Err(Unanswered::SessionOver))

@@ -5,7 +5,12 @@
 //!
 //! A channel's `hold` is the handle of its subscription. It says whether that is still active, or why it was refused.
 
-use std::{fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    pin::Pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -16,7 +21,8 @@ use super::{
     handle::Client,
     inbox::{Event, EventSelector, ListenerId, Next, Person, QueuedEvent},
     outbox::Acknowledgement,
-    shared::{InNewSession, Pushed, QueuePermit, Shared, check_length},
+    permits::QueuePermit,
+    shared::{InNewSession, Pushed, Shared, check_length},
 };
 use crate::{
     id::{MessageId, SortKey, TopicName},
@@ -119,7 +125,7 @@ impl Channel {
         Ok(Self { shared, name, hold })
     }
 
-    /// Does the same as [`Client::push`], in the order of all pushes and questions of the client. After a renewal, it
+    /// Does the same as [`Client::push`], in order with all raw pushes and questions. After a renewal, it
     /// waits until the node has said whether a read-only channel has become writable. Later calls wait behind it.
     ///
     /// # Errors
@@ -194,7 +200,7 @@ impl Channel {
     pub(super) async fn question(
         &self,
         message: Message,
-    ) -> Result<(QueuePermit<'_>, Message), AnswerError> {
+    ) -> Result<(QueuePermit, Message), AnswerError> {
         let permit = self.acquire_permit().await.or(Err(AnswerError::SessionOver))?;
         let envelope = self.envelope(message).map_err(|reason| AnswerError::Refused { reason })?;
         Ok((permit, envelope))
@@ -211,7 +217,8 @@ impl Channel {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future withdraws a call that was not sent. One that was sent may still run.
+    /// Dropping the future withdraws the call, unless its handler begins before the node learns of that. A running
+    /// handler is not cancelled.
     ///
     /// # Examples
     ///
@@ -232,18 +239,28 @@ impl Channel {
         name: &str,
         data: impl Serialize,
     ) -> Result<A, CallError> {
+        self.call_until(name, data, None).await
+    }
+
+    async fn call_until<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        data: impl Serialize,
+        deadline: Option<Instant>,
+    ) -> Result<A, CallError> {
         let (permit, envelope) = self.begin_call(Message::json(&(name, data))?).await?;
-        let answer = self.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
+        let answer =
+            self.shared.ask(permit, envelope, InNewSession::NeverRunsAgain, deadline).await?;
         let answer = answer.unwrap_or_else(|| Message::text("null"));
         Ok(ignored_answer().map_or_else(|| answer.parse_json(), Ok)?)
     }
 
-    /// Does the same as [`call`](Self::call), and gives up after `within`. The time in which a long message occupies
-    /// the line does not count.
+    /// Does the same as [`call`](Self::call), and gives up after `within`. The handler does not begin later, unless
+    /// its node was lost. The client waits longer for the answer while a long message occupies the line.
     ///
     /// # Errors
     ///
-    /// As for [`call`](Self::call). After [`CallError::TimedOut`], a call that was not sent is withdrawn.
+    /// As for [`call`](Self::call). After [`CallError::TimedOut`], the handler may have run, or still be running.
     ///
     /// # Cancel safety
     ///
@@ -254,8 +271,7 @@ impl Channel {
         data: impl Serialize,
         within: Duration,
     ) -> Result<A, CallError> {
-        let answer = self.shared.within(within, self.call(name, data)).await;
-        answer.unwrap_or(Err(CallError::TimedOut { within }))
+        self.shared.call_within(within, |deadline| self.call_until(name, data, deadline)).await
     }
 
     /// Calls a handler without storing or repeating anything, and without an answer. This is for cursors and typing.
@@ -280,7 +296,7 @@ impl Channel {
     pub(super) async fn begin_call(
         &self,
         call: Message,
-    ) -> Result<(QueuePermit<'_>, Message), CallError> {
+    ) -> Result<(QueuePermit, Message), CallError> {
         self.shared.command(|machine| machine.inbox.start_routing_by_event_name());
         let permit = self.acquire_permit().await.or(Err(CallError::SessionOver))?;
         let stall = self.shared.read(|machine| {
@@ -338,9 +354,11 @@ impl Channel {
     }
 
     /// Waits for earlier calls, and then while the node decides whether a read-only channel has become writable.
-    async fn acquire_permit(&self) -> Result<QueuePermit<'_>, PushError> {
+    async fn acquire_permit(&self) -> Result<QueuePermit, PushError> {
         let shared = &self.shared;
-        let permit = shared.acquire_permit().await?;
+        let is_apart = shared.read(|machine| machine.channels.is_apart(&self.name));
+        let permit =
+            shared.as_one_user(shared.queue_locks.acquire_for(&self.name, is_apart)).await?;
         let decided =
             shared.wait_for_channels(|machine| !machine.channels.may_become_writable(&self.name));
         shared.as_one_user(decided).await?;

@@ -3,6 +3,8 @@
 mod access;
 #[cfg(feature = "sim")]
 mod answers;
+#[cfg(feature = "sim")]
+mod apart;
 mod compiler;
 mod ephemeral;
 #[cfg(feature = "sim")]

@@ -1,5 +1,4 @@
-//! Detects a subscription whose guard keeps failing. All channels share one queue, so calls that wait for such a
-//! subscription would block the others. The JavaScript client's `stall.js` has the same rule.
+//! Detects a subscription whose guard keeps failing, so that its calls fail with the guard's error instead of waiting.
 
 use std::time::{Duration, Instant};
 
@@ -20,6 +19,12 @@ pub(super) struct GuardFailures {
     since: Instant,
     /// True if the guard has failed on this connection, and for too long.
     pub(super) is_overdue: bool,
+}
+
+impl GuardFailures {
+    pub(super) const fn overdue(refusal: Refusal, now: Instant) -> Self {
+        Self { refusal, since: now, is_overdue: true }
+    }
 }
 
 impl Channels {

@@ -15,6 +15,7 @@ use tracing::info;
 use super::{ClientMachine, Liveness, Phase};
 use crate::{
     client::{
+        deadlines::NodeClock,
         inbox::{Event, ReceivedMark},
         outbox::Acknowledgement,
         questions::Unanswered,
@@ -61,6 +62,7 @@ impl ClientMachine {
             Some((_, before)) => {
                 if before != node {
                     self.channels.handle_move(subscribed, was_lost, &mut self.questions, now);
+                    self.questions.handle_move(was_lost);
                     self.inbox.handle_event(Event::Moved { node });
                 } else if was_lost {
                     // A renewal emits neither `Interrupted` nor `Resumed`.
@@ -76,6 +78,12 @@ impl ClientMachine {
         self.refusal = None;
         self.denial = None;
         self.phase = Phase::Live { since: now, liveness: Liveness::new(now) };
+    }
+
+    /// Only the versions in which channels are apart tell their time.
+    fn record_node_time(&mut self, time: Option<u64>, now: Instant) {
+        self.node_clock = time.map(|time| NodeClock::new(time, now));
+        self.channels.handle_node_version(time.is_some());
     }
 
     fn record_node_version(&mut self, has_answers: bool) {
@@ -110,6 +118,7 @@ impl ClientMachine {
                 self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
                 self.extend_timeouts_for_handshake(series.is_some());
                 self.node_lacks_channels = !channels;
+                self.record_node_time(time, now);
                 self.handle_hello(session, node, resumed, subscribed.as_ref(), now);
                 if mem::take(&mut self.is_session_discarded) || previous_users_writes.is_some() {
                     self.inbox.clear();
@@ -130,9 +139,7 @@ impl ClientMachine {
             FromNode::Message { .. }
             | FromNode::Fleeting { .. }
             | FromNode::Presence { .. }
-            | FromNode::Gap { .. } => {
-                self.channels.handle_frame(frame, &mut self.inbox);
-            }
+            | FromNode::Gap { .. } => self.handle_content(frame),
             FromNode::Answer { to, said } => {
                 self.handle_answer(&to, said, now);
                 if self.channels.take_renewal_request() {
@@ -162,6 +169,13 @@ impl ClientMachine {
         self.inbox.handle_mark(ReceivedMark { connection, number, position });
     }
 
+    fn handle_content(&mut self, frame: FromNode) {
+        if matches!(&frame, FromNode::Gap { topic, .. } if topic.private_session().is_some()) {
+            self.questions.handle_lost_answers();
+        }
+        self.channels.handle_frame(frame, &mut self.inbox);
+    }
+
     /// Gives a new connection by polls more time after a slow handshake, because each of its requests passes the
     /// guards.
     fn extend_timeouts_for_handshake(&mut self, is_polling: bool) {
@@ -173,7 +187,7 @@ impl ClientMachine {
 
     /// Marks a push or a question as stored, so that it is not sent again.
     fn handle_acknowledged(&mut self, key: &PushKey, stored: Acknowledgement, now: Instant) {
-        self.questions.handle_acknowledged(key);
+        self.questions.handle_acknowledged(key, stored.level);
         if stored.level != Level::Local {
             self.channels.handle_replicated(key);
         }
@@ -205,6 +219,9 @@ impl ClientMachine {
                 self.questions.refuse_waiting(|name| self.channels.stall_refusal(name));
             }
             (said, _) => {
+                if let (Err(refusal), Some(clock)) = (&said, &mut self.node_clock) {
+                    clock.handle_refusal(refusal, now);
+                }
                 self.questions.handle_answer(to, said.map_err(Unanswered::Refused));
             }
         }

@@ -1,13 +1,16 @@
 //! What the client sends next, and what has to wait.
 //!
 //! A *question* is a push that awaits an answer: a call, or a request about channels. *Writes* are all kinds of pushes.
+//!
+//! A channel is *apart* if its questions have an order of their own. All other writes share the *common* order.
 
 use std::time::{Duration, Instant};
 
 use super::{ClientMachine, Phase, Transmit};
 use crate::{
-    client::{errors::SubscribeError, nodes::ConnectTimeout},
+    client::{errors::SubscribeError, nodes::ConnectTimeout, outbox::PushSerial},
     id::PushKey,
+    message::Message,
     proto::wire::{
         channels::{Envelope, Request},
         postman::{FromClient, FromNode},
@@ -23,6 +26,7 @@ impl ClientMachine {
             return Some(Transmit::Ping);
         }
         self.sync_channels(now);
+        self.questions.sync_withdrawals();
         loop {
             match self.poll_frame(now)? {
                 // The handler of an earlier version would take it for a message to the client's own path.
@@ -84,6 +88,14 @@ impl ClientMachine {
         }
     }
 
+    /// Returns the channel that a message goes to, if that is apart.
+    pub(in crate::client) fn apart_channel_of<'a>(&self, message: &'a Message) -> Option<&'a str> {
+        // Calls may outlast their subscription, and those of the next one must not overtake them.
+        Envelope::topic_of(message).filter(|channel| {
+            self.channels.is_apart(channel) || self.questions.has_backlog(channel)
+        })
+    }
+
     /// Returns the next frame to send: first a confirmation, then questions and pushes in their order, then fleeting
     /// messages. Holds writes back while their user is unknown or their channel is reopening.
     fn poll_frame(&mut self, now: Instant) -> Option<FromClient> {
@@ -91,33 +103,63 @@ impl ClientMachine {
         if self.current_user.unverified().is_some() {
             return confirmation;
         }
-        if let Some(request) = self.channels.reopening_request() {
-            return confirmation.or_else(|| self.questions.poll_transmit(Some(request)));
-        }
-        let only_key = None; // Any request about channels may go, and any answer to the node.
-        if self.is_waiting_for_channel() {
-            return confirmation.or_else(|| self.questions.poll_transmit(only_key));
-        }
-        confirmation
-            .or_else(|| self.poll_ordered(now))
-            .or_else(|| self.questions.poll_transmit(only_key))
-            .or_else(|| self.poll_fleeting())
+        confirmation.or_else(|| self.poll_write(now))
     }
 
-    /// Returns the application's next question or push, unless its window is full. Neither overtakes the other.
-    fn poll_ordered(&mut self, now: Instant) -> Option<FromClient> {
+    /// Returns the next write. The common order takes turns with the channels that are apart, which share its window.
+    fn poll_write(&mut self, now: Instant) -> Option<FromClient> {
+        let is_reopening = self.channels.has_reopening_request();
+        let is_common_held = is_reopening || self.is_waiting_for_channel();
+        if self.has_common_sent_last
+            && let Some(call) = self.poll_apart(now)
+        {
+            return Some(call);
+        }
+        if !is_common_held && let Some(frame) = self.poll_common(now) {
+            self.has_common_sent_last = true;
+            return Some(frame);
+        }
+        let unordered = if is_reopening {
+            self.questions.poll_request()
+        } else {
+            self.questions.poll_transmit()
+        };
+        unordered.or_else(|| self.poll_apart(now)).or_else(|| self.poll_fleeting(is_common_held))
+    }
+
+    /// Returns the next question or push of the common order, unless its window is full. Neither overtakes the other.
+    fn poll_common(&mut self, now: Instant) -> Option<FromClient> {
         let next_push = self.outbox.first_unsent();
         if self.questions.holds_up(next_push) {
-            self.questions.poll_before(next_push)
-        } else {
-            self.outbox.poll_transmit(self.wait_clock.read(now))
+            return self.questions.poll_before(next_push);
         }
+        let channel = self.outbox.unsent().next().and_then(|(_, push)| Envelope::topic_of(push));
+        if channel.is_some_and(|channel| self.questions.holds_up_in(channel, next_push)) {
+            return None;
+        }
+        self.outbox.poll_transmit(self.wait_clock.read(now))
+    }
+
+    /// Returns the next question to a channel that is apart. It waits for that channel's subscription and pushes.
+    fn poll_apart(&mut self, now: Instant) -> Option<FromClient> {
+        let may_send = |channel: &str, after: PushSerial| {
+            let mut earlier = self.outbox.unsent().take_while(|(serial, _)| *serial <= after);
+            (self.node_lacks_channels || !self.channels.is_joining(channel))
+                && !earlier.any(|(_, push)| Envelope::topic_of(push) == Some(channel))
+        };
+        let node_time = |deadline: Instant| {
+            self.node_clock?
+                .after(deadline.saturating_duration_since(self.wait_clock.read(now)), now)
+        };
+        let call = self.questions.poll_apart(may_send, node_time)?;
+        self.has_common_sent_last = false;
+        Some(call)
     }
 
     /// Returns whether a push goes to a channel that the new session has yet to join. The client would miss the events
-    /// that this push causes. Pushes keep their order, so all wait, unless that channel's guard keeps failing.
+    /// that this push causes. So the whole common order waits, unless that channel's guard keeps failing.
     fn is_waiting_for_channel(&self) -> bool {
-        let mut pushes = self.outbox.messages().chain(self.questions.messages());
+        let mut pushes = self.outbox.messages().chain(self.questions.common_messages());
         !self.node_lacks_channels
             && self.channels.is_any_rejoining()
             && pushes.any(|message| {
@@ -126,10 +168,15 @@ impl ClientMachine {
     }
 
     /// Returns the next fleeting message to send. Drops those for channels if the node's version has none.
-    fn poll_fleeting(&mut self) -> Option<FromClient> {
+    fn poll_fleeting(&mut self, is_common_held: bool) -> Option<FromClient> {
         self.unsent_fleeting
             .retain(|(_, message)| !self.node_lacks_channels || !Envelope::is_one(message));
-        let (_, message) = self.unsent_fleeting.pop_front()?;
+        let is_held = |message: &Message| match self.apart_channel_of(message) {
+            Some(channel) => self.channels.is_joining(channel),
+            None => is_common_held,
+        };
+        let at = self.unsent_fleeting.iter().position(|(_, message)| !is_held(message))?;
+        let (_, message) = self.unsent_fleeting.remove(at)?;
         self.fleeting_sent += 1;
         // The key must be unique within the session: nodes of earlier versions take the message for a push.
         let key = PushKey::Named(format!("fleeting {}", self.fleeting_sent).into());

@@ -14,7 +14,10 @@ use super::{
 };
 use crate::{
     base::clock,
-    client::{errors::SubscribeError, requests::HttpReader, subscribing::Channel},
+    client::{
+        channels::is_missing_channel, errors::SubscribeError, requests::HttpReader,
+        subscribing::Channel,
+    },
     message::{Refusal, refusal::code},
     proto::{
         Backoff,
@@ -76,7 +79,9 @@ pub(super) async fn load<S: DeserializeOwned>(
                     return Ok(Loaded { version, state, start: json["start"].as_i64() });
                 }
                 failure = answer.refusal.as_deref().cloned();
-                if answer.status == 403 && answer.is_from_node {
+                // A node has accepted the channel, so only another version of the application can lack it.
+                let is_deploy = failure.as_ref().is_some_and(is_missing_channel);
+                if answer.status == 403 && answer.is_from_node && !is_deploy {
                     return Err(
                         failure.map_or_else(|| refused(answer.reason()), SubscribeError::Denied)
                     );

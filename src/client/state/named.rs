@@ -1,6 +1,12 @@
 //! Shared states whose changes have names, as those of an `App` do.
 
-use std::{collections::BTreeMap, fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    pin::Pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use serde::{
     Deserialize, Serialize,
@@ -204,13 +210,13 @@ impl<S: Clone> LiveState<S> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future takes the change back, and withdraws it if it was not sent.
+    /// Dropping the future takes the change back, and withdraws it as it does a [call](Self::call).
     pub async fn change<A: DeserializeOwned>(
         &self,
         name: &str,
         data: impl Serialize,
     ) -> Result<Committed<A>, CallError> {
-        let (committed, number) = self.commit(name, data).await?;
+        let (committed, number) = self.commit(name, data, None).await?;
         self.wait_until_shown(number, SHOWN_WITHIN).await;
         Ok(committed)
     }
@@ -231,8 +237,8 @@ impl<S: Clone> LiveState<S> {
         within: Duration,
     ) -> Result<Committed<A>, CallError> {
         let began = clock::now();
-        let answer = self.0.inner.channel.shared.within(within, self.commit(name, data)).await;
-        let (committed, number) = answer.ok_or(CallError::TimedOut { within })??;
+        let commit = |deadline| self.commit(name, data, deadline);
+        let (committed, number) = self.0.inner.channel.shared.call_within(within, commit).await?;
         let left = within.saturating_sub(clock::now() - began);
         self.wait_until_shown(number, left.min(SHOWN_WITHIN)).await;
         Ok(committed)
@@ -243,6 +249,7 @@ impl<S: Clone> LiveState<S> {
         &self,
         name: &str,
         data: impl Serialize,
+        deadline: Option<Instant>,
     ) -> Result<(Committed<A>, u64), CallError> {
         let inner = &*self.0.inner;
         let call = Message::json(&(name, data))?;
@@ -259,8 +266,11 @@ impl<S: Clone> LiveState<S> {
         };
         // Without a version, the change is taken back. This has no effect once a version is recorded.
         let _take_back = OnDrop::new(|| record_version(None));
-        let answer =
-            inner.channel.shared.ask(permit, envelope, InNewSession::NeverRunsAgain).await?;
+        let answer = inner
+            .channel
+            .shared
+            .ask(permit, envelope, InNewSession::NeverRunsAgain, deadline)
+            .await?;
         let reason = "the handler has not returned `Changed`".to_owned();
         let answer = answer.ok_or(JsonError::Read { reason })?;
         record_version(answer.parse_json::<Value>()?["version"].as_u64());

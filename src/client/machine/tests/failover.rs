@@ -183,7 +183,7 @@ fn in_a_new_session_a_change_is_sent_again_once_its_channel_is_back() {
     world.machine.channels.subscribe("/room", Holder::State);
     accept(&mut world);
     let message = Envelope::Push { topic: "/room".into(), message: "change".into() }.encode();
-    let key = world.machine.ask(message.clone()).unwrap();
+    let key = world.machine.ask(message.clone(), None).unwrap();
     world.machine.questions.changes.insert(key.clone());
     let push = |was| [FromClient::Push { key: key.clone(), message: message.clone(), was }];
     assert_eq!(world.said(), push(Vec::new()));
