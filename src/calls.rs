@@ -320,7 +320,7 @@ impl Application for Routes {
         Box::pin(async move {
             let (hub, topic) = (&self.directory.hub, permit.topic());
             if let Some(guard_check) =
-                hub.gate().channel_guards.ask_online(hub, permit.requester(), topic)
+                hub.gate().channel_guards.ask_online(permit.requester(), topic)
             {
                 let allowed = guard_check.await.map_err(|denial| {
                     // Only a temporary refusal is recorded for operators.

@@ -131,6 +131,7 @@ pub(crate) use event::{Acknowledge, DecodedEvent, Emitted, EventForm, Payload, R
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
 pub(crate) use gate::{ChannelGuard, ShowError, Template, show};
+pub(crate) use gate::{GuardAnswer, GuardCheck, GuardedConnection, RunPurpose, SLOW_GUARD};
 pub(crate) use lending::LastLoan;
 pub(crate) use presence::{LISTED, OnlineFeed, Presence, PresenceFeed, PresenceSharing};
 pub use presence::{OnlineChange, PresenceChange};

@@ -379,7 +379,7 @@ whole apart:: apart 'any run on another node holds up a channel' proto/core/push
 whole apart:: deadline 'a withdrawn call runs' calls/envelopes.rs \
   's/self\.withdraw_calls\(&request\.withdraw\);//'
 whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' calls/subscriptions.rs \
-  's/core\.last_push_before\(id, &question\)/$&.filter(|_| false)/'
+  's/earlier\.filter\(\|push\| !push\.is_request\(\)\)/$&.take(0)/'
 whole pushes:: told 'a failure looks like a refusal' proto/sessions/close/call_error.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
 whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \

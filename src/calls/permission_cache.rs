@@ -96,6 +96,10 @@ impl CachedPermission {
 
 impl PermissionCheck {
     pub(super) fn now(requester: &Requester) -> Self {
-        Self { user: requester.holder().principal.clone(), at: clock::now() }
+        Self::at(requester, clock::now())
+    }
+
+    pub(super) fn at(requester: &Requester, at: Instant) -> Self {
+        Self { user: requester.holder().principal.clone(), at }
     }
 }

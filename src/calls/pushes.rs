@@ -67,7 +67,13 @@ impl BoundSession {
             self.ensure_ready_called().await?;
         }
         match &mut hub.with(|core, now| self.begin_next_push(core, queue, now)) {
-            NextPush::Started(push) => self.run(push).await,
+            NextPush::Started(push) => {
+                let result = self.run(push).await;
+                if queue == PushQueue::Requests {
+                    self.charge_request(push.message.len(), push.at);
+                }
+                result
+            }
             NextPush::WaitsForOtherNode => {
                 self.retain_http_request();
                 Ok(())
@@ -131,7 +137,9 @@ impl BoundSession {
         if let PushQueue::Channel(_) = queue {
             push.deadline = Deadline::take_from(&mut push.message);
         }
-        self.charge(push.message.len(), push.at);
+        if queue != PushQueue::Requests {
+            self.charge(push.message.len(), push.at);
+        }
         if key.answered().is_some() {
             // This push is the client's reply to `Session::ask`. The caller has it already, so skip the handler.
             hub.with(finish);

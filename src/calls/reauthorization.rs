@@ -16,7 +16,11 @@ use tracing::Span;
 use super::ClusterLookup;
 use crate::{
     api::{directory::has_same_user_and_claims, users::topic_of},
-    hub::{AccessPermit, Denial, Gate, Intent, RefusalCause, RefusedClient, Requester},
+    base::clock,
+    hub::{
+        AccessPermit, Denial, Gate, GuardCheck, GuardedConnection, Hub, Intent, RefusalCause,
+        RefusedClient, Requester, RunPurpose, SLOW_GUARD,
+    },
     id::{SessionId, TopicName},
     message::{Refusal, refusal::code},
     proto::{
@@ -26,8 +30,8 @@ use crate::{
     server,
 };
 
-/// How long the answer to a client that returns waits for the guards. Slower ones decide while it reads the rest.
-const FIRST_ROUND_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client waits for guards while the node is behind.
+const BEHIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The pauses before a guard that could not decide is asked again.
 pub(super) const GUARD_BACKOFF: Backoff = Backoff::from_millis(125, 2_000);
@@ -48,6 +52,17 @@ impl ClusterLookup {
         let permit = self.hub.gate().admit(&self.hub, self, requester, topic, intent).await?;
         self.watch_version(topic, requester);
         Ok(permit)
+    }
+
+    /// Does the same as [`admit_to_channel`](Self::admit_to_channel), in a future that can outlast its caller.
+    pub(super) fn channel_admission(
+        self: &Arc<Self>,
+        requester: Requester,
+        topic: TopicName,
+        intent: Intent,
+    ) -> BoxFuture<'static, Result<AccessPermit, Denial>> {
+        let directory = Arc::clone(self);
+        Box::pin(async move { directory.admit_to_channel(&requester, &topic, intent).await })
     }
 
     /// Refuses a topic that cannot be a channel, and records the refusal. A channel's name begins with a slash, and a
@@ -74,7 +89,7 @@ impl ClusterLookup {
 
     /// Asks the guards again about each topic whose delivery is held back for the session's new connection `key`.
     /// Returns `None` if there is no such topic. Otherwise the future waits until each topic has had a first answer, or
-    /// for `FIRST_ROUND_TIMEOUT`.
+    /// until the guards count as slow. Those decide while the client reads the rest.
     pub(super) fn resume_channels(
         self: &Arc<Self>,
         session: SessionId,
@@ -93,8 +108,13 @@ impl ClusterLookup {
         for topic in held {
             self.spawn_reauthorization(session, topic, Some(pending_sender.clone()));
         }
+        let hub = Arc::clone(&self.hub);
         Some(Box::pin(async move {
-            let _ = tokio::time::timeout(FIRST_ROUND_TIMEOUT, first_answers.recv()).await;
+            tokio::select! {
+                biased;
+                _ = first_answers.recv() => {}
+                () = until_guards_are_slow(&hub, clock::now()) => {}
+            }
         }))
     }
 
@@ -146,7 +166,9 @@ impl ClusterLookup {
         let answer = if topic.starts_with(USERS) {
             Ok(()) // The session belongs to this user.
         } else if choice.has(Choice::CHANNEL) {
-            let permit = self.admit_to_channel(&requester, topic, intent).await;
+            let Some(permit) = self.readmit(session, key, &requester, topic).await else {
+                return false;
+            };
             permit.map(|permit| permit.show(&self.hub, session))
         } else {
             self.hub.gate().admit(&self.hub, self, &requester, topic, intent).await.map(drop)
@@ -174,6 +196,54 @@ impl ClusterLookup {
             server::presence::start_channel_presence(&self.hub, key, topic, sharing);
         }
         shows_presence.is_some()
+    }
+
+    /// Asks the gate about a channel for the connection `key`. Returns `None` if there is no answer for it.
+    ///
+    /// Other channels may end each poll before a slow guard answers. So a later poll takes over the run.
+    async fn readmit(
+        self: &Arc<Self>,
+        session: SessionId,
+        key: AttachmentKey,
+        requester: &Requester,
+        topic: &TopicName,
+    ) -> Option<Result<AccessPermit, Denial>> {
+        let hub = &self.hub;
+        let current =
+            || Some(GuardedConnection::of(hub, session)).filter(|now| now.key == Some(key));
+        let connection = current()?;
+        let intent = Intent::Further { is_write: false };
+        let asking = self.channel_admission(requester.clone(), topic.clone(), intent);
+        if !connection.is_polling {
+            return Some(asking.await);
+        }
+        let nodes = u32::try_from(self.members.current().members().len()).unwrap_or(u32::MAX);
+        let check = GuardCheck {
+            hub,
+            connection: &connection,
+            user: requester.holder().principal.as_ref(),
+            key: (topic.clone(), RunPurpose::Poll { nodes }),
+        };
+        if check.has_run() {
+            // The session's last node may know that the run is out of date.
+            let is_waiting =
+                |core: &Core| core.is_taking_over(session) && core.session_of(key).is_some();
+            hub.until(|| !hub.read(is_waiting)).await;
+        } else if let Some(answer) = check.begin(asking, Arc::default()) {
+            return Some(answer.permit);
+        }
+        check.finished().await;
+        let connection = current()?;
+        Some(GuardCheck { connection: &connection, ..check }.take_answer()?.permit)
+    }
+}
+
+/// Waits until a client that has asked at `began` should go on without the guards that still run. That takes longer
+/// while the node is behind, because further requests would add to its load.
+pub(super) async fn until_guards_are_slow(hub: &Hub, began: Instant) {
+    tokio::time::sleep_until((began + SLOW_GUARD).into()).await;
+    while hub.load().is_behind(clock::now()) && clock::now() < began + BEHIND_TIMEOUT {
+        tokio::time::sleep(SLOW_GUARD).await;
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A request overtakes the pushes before it, and one of those may grant the right to a channel. So a refusal counts
 //! only once they are handled. The client asks again meanwhile, because its other channels would wait for a late
-//! answer.
+//! answer. It does the same while a slow guard runs on: see `hub/gate/guard_runs.rs`.
 //!
 //! The request is a *question*: a push whose client waits for an answer. That answer has an `Outcome` for each channel.
 //! A *permit* is the gate's proof that it has admitted a client. A `Choice` records who asked for a join, and with
@@ -14,17 +14,24 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::{StreamExt, stream};
-use tokio::time::timeout;
+use futures_util::future::join_all;
+use tokio::{
+    sync::Semaphore,
+    time::{timeout, timeout_at},
+};
 use tracing::Span;
 
-use super::{bound::BoundSession, reauthorization::add_missing_channel_records};
+use super::{
+    bound::BoundSession,
+    permission_cache::{CachedPermission, PermissionCheck},
+    reauthorization::{add_missing_channel_records, until_guards_are_slow},
+};
 use crate::{
     api::{topic::JoinError, users::topic_of},
     base::clock,
     hub::{
-        AccessPermit, BucketOwner, Denial, Intent, REUSED_FOR, Refusal, current_question,
-        set_answered,
+        AccessPermit, BucketOwner, Denial, GuardAnswer, GuardCheck, GuardedConnection, Intent,
+        REUSED_FOR, Refusal, RunPurpose, current_question, set_answered,
     },
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
@@ -41,11 +48,17 @@ use crate::{
 /// The most origins of which a client may name its last message.
 const SEEN_ORIGINS: usize = 256;
 
-/// For how many channels of a request the guards run side by side. A client can exceed its rates by so many.
+/// For how many channels of a request quick guards run side by side. A client can exceed its rates by so many.
 const DECIDED_AT_ONCE: usize = 16;
+
+/// After so long, the guards of all remaining channels begin, so that slow ones do not hold them up.
+const ALL_BEGIN_AFTER: Duration = Duration::from_millis(125);
 
 /// How long an answer in which all channels are undecided waits for earlier pushes.
 const UNDECIDED_FOR: Duration = Duration::from_millis(200);
+
+/// The largest request that costs nothing if the node has kept it waiting.
+const FREE_REQUEST_BYTES: usize = 16 << 10;
 
 /// How long the end of a channel waits for the answers to the client's requests.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
@@ -53,12 +66,23 @@ const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 /// The outcome that a client receives if its session has not joined a topic.
 type JoinRefusal = Box<Outcome>;
 
+/// What the subscriptions of one request share.
+struct RequestContext {
+    began: Instant,
+    /// False if the client has left before its session was ready.
+    is_ready: bool,
+    connection: GuardedConnection,
+    /// The unhandled pushes that the client has sent before the request.
+    earlier_pushes: Arc<[PushKey]>,
+    turns: Semaphore,
+}
+
 impl BoundSession {
     /// Handles a client's request: leaves and joins the named channels, and answers with an outcome for each
     /// subscription.
     ///
     /// A channel's refusal is put off while a push from before the request is unhandled, and its outcome is then
-    /// undecided. If all outcomes are, the answer first waits briefly for that push.
+    /// undecided. If all outcomes are, the answer first waits briefly for those pushes.
     pub(super) async fn change_channels(&self, request: Request) -> Result<(), CallError> {
         let Request { unsubscribe, subscribe, .. } = request;
         if unsubscribe.len().max(subscribe.len()) > SessionState::MAX_TOPICS {
@@ -67,6 +91,12 @@ impl BoundSession {
         let (hub, id) = (self.session.hub(), self.id());
         let question = current_question(id).ok_or_else(|| Refusal::new("this is no question"))?;
         let leaving = unsubscribe.iter().filter_map(|name| self.channel_topic(name).ok());
+        let leaving: Vec<_> = leaving.collect();
+        for topic in &leaving {
+            if hub.gate().runs.cancel(id, topic) {
+                self.charge_guard_run(topic);
+            }
+        }
         let leave_result: Result<(), JoinError> = hub.with(|core, now| {
             add_missing_channel_records(core, hub.gate(), id, now);
             for topic in leaving {
@@ -76,16 +106,19 @@ impl BoundSession {
         });
         leave_result.map_err(Close::from)?;
         let is_ready = self.try_wait_for_ready().await;
-        let earlier_push = hub.read(|core| core.last_push_before(id, &question));
-        let deciding =
-            subscribe.iter().map(|wanted| self.outcome_of(wanted, is_ready, earlier_push.as_ref()));
-        let outcomes: Vec<_> =
-            stream::iter(Vec::from_iter(deciding)).buffered(DECIDED_AT_ONCE).collect().await;
-        if let Some(key) =
-            earlier_push.filter(|_| !outcomes.is_empty() && outcomes.iter().all(is_undecided))
-        {
+        let context = RequestContext {
+            began: clock::now(),
+            is_ready,
+            connection: GuardedConnection::of(hub, id),
+            earlier_pushes: hub.read(|core| pushes_before(core, id, &question)),
+            turns: Semaphore::new(DECIDED_AT_ONCE),
+        };
+        let outcomes =
+            join_all(subscribe.iter().map(|wanted| self.outcome_of(wanted, &context))).await;
+        if !outcomes.is_empty() && outcomes.iter().all(is_undecided) {
+            let handled = hub.until(|| !self.is_any_unhandled(&context.earlier_pushes));
             // After the timeout, the client asks again.
-            let _ = timeout(UNDECIDED_FOR, hub.until(|| !self.is_push_unhandled(&key))).await;
+            let _ = timeout_at((context.began + UNDECIDED_FOR).into(), handled).await;
         }
         let has_pages = outcomes.iter().any(|outcome| outcome.page.is_some());
         let to = if has_pages { Recipients::only([id]) } else { Recipients::Everyone };
@@ -102,6 +135,15 @@ impl BoundSession {
         set_answered();
         hub.counters().answered();
         Ok(())
+    }
+
+    /// Charges an answered request to the client's rate, unless it has waited. The client repeats such a request
+    /// because of one slow channel, which must not use up the allowance of all.
+    pub(super) fn charge_request(&self, bytes: usize, began: Instant) {
+        let now = clock::now();
+        if now < began + UNDECIDED_FOR || bytes > FREE_REQUEST_BYTES {
+            self.charge(bytes, now);
+        }
     }
 
     /// Ends a channel whose handler has failed in `subscribed`. First waits until the client's requests are answered,
@@ -121,17 +163,14 @@ impl BoundSession {
     }
 
     /// Subscribes to one channel, and returns the outcome for the client, which may be a refusal. If the session is not
-    /// ready, the client must ask again. `earlier` is the last unhandled push before the request.
+    /// ready, the client must ask again.
     ///
     /// The outcome repeats the channel's name, cut to just above the longest valid length.
-    async fn outcome_of(
-        &self,
-        wanted: &Wanted,
-        is_ready: bool,
-        earlier: Option<&PushKey>,
-    ) -> Outcome {
-        let outcome = if is_ready {
-            self.subscribe(wanted, earlier).await
+    async fn outcome_of(&self, wanted: &Wanted, context: &RequestContext) -> Outcome {
+        let outcome = if context.is_ready {
+            let deadline = context.began + ALL_BEGIN_AFTER;
+            let _turn = timeout_at(deadline.into(), context.turns.acquire()).await;
+            self.subscribe(wanted, context).await
         } else {
             Err(client_moving_refusal())
         };
@@ -157,8 +196,9 @@ impl BoundSession {
         decided == Some(true)
     }
 
-    fn is_push_unhandled(&self, key: &PushKey) -> bool {
-        self.session.hub().read(|core| core.replica().is_open_push(self.id(), key))
+    fn is_any_unhandled(&self, pushes: &[PushKey]) -> bool {
+        let hub = self.session.hub();
+        hub.read(|core| pushes.iter().any(|key| core.replica().is_open_push(self.id(), key)))
     }
 
     /// Returns whether the session is in a topic independently of its client's subscriptions.
@@ -188,46 +228,32 @@ impl BoundSession {
 
     /// Subscribes this session to one channel, if its rate limits and the guards allow that.
     ///
-    /// `earlier_push` is the last unhandled push that the client sent before this request. While that push is
-    /// unhandled, a final refusal is put off: the client gets an undecided outcome, and asks again. A refusal is final
-    /// unless it invites the client to retry (`again`) or to renew its credential (`renew`).
+    /// A refusal is final unless it invites the client to retry (`again`) or to renew its credential (`renew`).
     async fn subscribe(
         &self,
         wanted: &Wanted,
-        earlier_push: Option<&PushKey>,
+        context: &RequestContext,
     ) -> Result<Outcome, JoinRefusal> {
         let topic = self.channel_topic(&wanted.topic)?;
-        let requesters = &self.session.directory().requesters;
-        let defer = |key| {
-            requesters.defer_refusal(self.id(), &topic, key);
-            undecided(wanted)
-        };
-        // A client that keeps pushing must get its refusal, so only the pushes before its first request count.
-        let earlier_push = match requesters.take_deferred_refusal(self.id(), &topic) {
-            Some(key) if self.is_push_unhandled(&key) => return Err(defer(key)),
-            Some(_) => None,
-            None => earlier_push,
-        };
-        let (hub, principal) = (self.session.hub(), self.session.principal());
-        let limiter = hub.gate().limiter();
-        let subscribe_buckets = limiter.buckets_for_reading(self.session.path(), &topic, self.id());
-        let new_topic_buckets = limiter.buckets_of(&topic, self.id(), principal);
-        let (key, exists, was_member) = hub.read(|core| {
+        let hub = self.session.hub();
+        let (exists, was_member) = hub.read(|core| {
             let exists = core.replica().topics().find(&topic).is_some();
-            (core.attachment_of(self.id()), exists, core.replica().is_member(self.id(), &topic))
+            (exists, core.replica().is_member(self.id(), &topic))
         });
-        self.check_rates(&topic, subscribe_buckets, Some(new_topic_buckets).filter(|_| !exists))?;
-        // A client that asks for a page takes a refusal only for the end of that request.
-        let reports_end = wanted.before.is_some() && earlier_push.is_none();
-        let outcome = async {
-            let admitted = self.admit(&topic, reports_end).await;
-            let permit = admitted.map_err(|refused| match earlier_push {
-                Some(key) if !refused.again && !refused.renew => defer(key.clone()),
-                _ => refused,
-            })?;
-            self.join_admitted_channel(key, &topic, wanted, permit)
+        let limiter = hub.gate().limiter();
+        let new_topic_buckets =
+            Some(limiter.buckets_of(&topic, self.id(), self.session.principal()))
+                .filter(|_| !exists);
+        let admitted = if topic.starts_with(USERS) {
+            self.check_rates(&topic, new_topic_buckets)?;
+            self.confirm_user().await.map(|()| None)
+        } else {
+            let answer = self.ask_guards(&topic, wanted, new_topic_buckets, context).await?;
+            self.accept_answer(&topic, wanted, answer).map(Some)
         };
-        let outcome = outcome.await;
+        let key = context.connection.key;
+        let outcome =
+            admitted.and_then(|permit| self.join_admitted_channel(key, &topic, wanted, permit));
         if was_member
             && wanted.before.is_none()
             && outcome.as_ref().is_err_and(|refused| !refused.again && !refused.renew)
@@ -235,25 +261,34 @@ impl BoundSession {
             // The client takes the refusal for the end of its channel.
             let _ = hub.with(|core, now| unsubscribe_silently(core, self.id(), &topic, now));
         }
-        // First subscriptions cost no message token. Refused and repeated ones do, because they run the guards.
         if outcome.is_err() || was_member {
-            let bytes = 0;
-            limiter.charge_message(subscribe_buckets, bytes, clock::now());
-        } else if !exists && new_topic_buckets != self.bucket_owner {
-            limiter.charge_topics(new_topic_buckets, 1, clock::now());
+            self.charge_guard_run(&topic);
+        } else if let Some(buckets) =
+            new_topic_buckets.filter(|buckets| *buckets != self.bucket_owner)
+        {
+            limiter.charge_topics(buckets, 1, clock::now());
         }
         outcome
     }
 
-    /// Refuses a subscription that exceeds a rate limit. `subscribe_buckets` names the limit for subscribing.
-    /// `new_topic_buckets` names the limit for creating topics, and is `None` if the topic exists.
+    /// Charges a subscription that is refused, repeated or given up. A first one costs no message token.
+    fn charge_guard_run(&self, topic: &TopicName) {
+        let limiter = self.session.hub().gate().limiter();
+        let buckets = limiter.buckets_for_reading(self.session.path(), topic, self.id());
+        let bytes = 0;
+        limiter.charge_message(buckets, bytes, clock::now());
+    }
+
+    /// Refuses a subscription that exceeds a rate limit. `new_topic_buckets` names the limit for creating topics, and
+    /// is `None` if the topic exists.
     fn check_rates(
         &self,
         topic: &TopicName,
-        subscribe_buckets: BucketOwner,
         new_topic_buckets: Option<BucketOwner>,
     ) -> Result<(), JoinRefusal> {
         let gate = self.session.hub().gate();
+        let subscribe_buckets =
+            gate.limiter().buckets_for_reading(self.session.path(), topic, self.id());
         let checked = gate.limiter().check(subscribe_buckets, clock::now()).and_then(|()| {
             new_topic_buckets.map_or(Ok(()), |new_topic_buckets| {
                 gate.limiter().check_topics(new_topic_buckets, clock::now())
@@ -264,38 +299,122 @@ impl BoundSession {
         checked.map_err(|denial| denial_to_join_refusal(&gate.refusals().refuse(&subject, denial)))
     }
 
-    /// Asks the gate whether this session may subscribe to `topic`, and returns the permit.
-    ///
-    /// Returns `None` for the topic of the session's own user, which needs no permit. For that topic, the sign-in is
-    /// checked again if the client's latest request is older than `REUSED_FOR`.
-    ///
-    /// With `reports_end`, a final refusal by the guard of an `App` ends the subscription, and notifies the client.
-    async fn admit(
+    /// Checks the sign-in again, if the client's latest request is older than `REUSED_FOR`. The topic of the session's
+    /// own user has no other guard.
+    async fn confirm_user(&self) -> Result<(), JoinRefusal> {
+        let directory = self.session.directory();
+        let latest = directory.requesters.latest(self.id());
+        let Some((requester, _)) = latest.filter(|(_, at)| *at + REUSED_FOR <= clock::now()) else {
+            return Ok(());
+        };
+        let confirmed = directory.hub.gate().confirm_user(&requester, self.session.path()).await;
+        confirmed.map_err(|denial| denial_to_join_refusal(&denial))
+    }
+
+    /// Returns the answer of a channel's guards, whose run an earlier request may have begun. The error makes the
+    /// client ask again.
+    async fn ask_guards(
         &self,
         topic: &TopicName,
-        reports_end: bool,
-    ) -> Result<Option<AccessPermit>, JoinRefusal> {
+        wanted: &Wanted,
+        new_topic_buckets: Option<BucketOwner>,
+        context: &RequestContext,
+    ) -> Result<GuardAnswer, JoinRefusal> {
         let directory = self.session.directory();
-        let gate = directory.hub.gate();
-        let latest = directory.requesters.latest(self.id());
-        if topic.starts_with(USERS) {
-            if let Some((requester, _)) = latest.filter(|(_, at)| *at + REUSED_FOR <= clock::now())
+        let hub = &directory.hub;
+        let requester = match directory.requesters.latest(self.id()) {
+            Some((requester, _)) => requester,
+            // A node that has adopted the session, or is just attaching it, lacks the request that guards read.
+            None if hub.gate().covers(topic) => return Err(client_moving_refusal()),
+            None => self.session.requester(),
+        };
+        let purpose =
+            if wanted.before.is_some() { RunPurpose::Page } else { RunPurpose::Subscribe };
+        let check = GuardCheck {
+            hub,
+            connection: &context.connection,
+            user: requester.holder().principal.as_ref(),
+            key: (topic.clone(), purpose),
+        };
+        if !check.has_run() {
+            // A client that keeps pushing must get its refusal, so only the pushes before its first request count.
+            let earlier_pushes = match directory.requesters.take_deferred_refusal(self.id(), topic)
             {
-                let confirmed = gate.confirm_user(&requester, self.session.path()).await;
-                confirmed.map_err(|denial| denial_to_join_refusal(&denial))?;
+                Some(pushes) if self.is_any_unhandled(&pushes) => {
+                    return Err(self.defer_refusal(topic, wanted, pushes));
+                }
+                Some(_) => Arc::default(),
+                None => Arc::clone(&context.earlier_pushes),
+            };
+            self.check_rates(topic, new_topic_buckets)?;
+            let asking =
+                directory.channel_admission(requester.clone(), topic.clone(), Intent::Subscribe);
+            if let Some(answer) = check.begin(asking, earlier_pushes) {
+                return Ok(answer);
             }
-            return Ok(None);
         }
-        // A node that has adopted the session, or is just attaching it, lacks the request that guards read.
-        if latest.is_none() && gate.covers(topic) {
-            return Err(client_moving_refusal());
+        tokio::select! {
+            biased;
+            () = check.finished() => {}
+            () = until_guards_are_slow(hub, context.began) => {}
         }
-        let requester = latest.map_or_else(|| self.session.requester(), |(requester, _)| requester);
-        let permit = directory.admit_to_channel(&requester, topic, Intent::Subscribe).await;
-        if reports_end && let Err(denial) = &permit {
-            directory.hub.end_refused_subscription(self.id(), denial);
+        // If another node has answered the request, the guards' answer must remain for the next one.
+        let is_open = self.is_any_unhandled(current_question(self.id()).as_slice());
+        let answer = if is_open { check.take_answer() } else { None };
+        // Without the error, the client would take a failing guard for recovered.
+        answer.ok_or_else(|| match check.last_failure() {
+            Some(failure) => Box::new(Outcome { again: true, ..Outcome::of_refusal(&failure) }),
+            None => undecided(wanted, "the guard is still deciding"),
+        })
+    }
+
+    /// Returns the permit or the refusal that follows from the guards' answer. A final refusal is put off if an
+    /// earlier push was unhandled when they began.
+    fn accept_answer(
+        &self,
+        topic: &TopicName,
+        wanted: &Wanted,
+        answer: GuardAnswer,
+    ) -> Result<AccessPermit, JoinRefusal> {
+        let denial = match answer.permit {
+            Ok(permit) => {
+                if answer.is_slow {
+                    self.remember_permit(&permit, answer.began);
+                }
+                return Ok(permit);
+            }
+            Err(denial) => denial,
+        };
+        let refused = denial_to_join_refusal(&denial);
+        if !refused.again && !refused.renew && !answer.earlier_pushes.is_empty() {
+            return Err(self.defer_refusal(topic, wanted, answer.earlier_pushes));
         }
-        permit.map(Some).map_err(|denial| denial_to_join_refusal(&denial))
+        // A client that asks for a page takes a refusal only for the end of that request.
+        if wanted.before.is_some() {
+            self.session.hub().end_refused_subscription(self.id(), &denial);
+        }
+        Err(refused)
+    }
+
+    fn defer_refusal(
+        &self,
+        topic: &TopicName,
+        wanted: &Wanted,
+        pushes: Arc<[PushKey]>,
+    ) -> JoinRefusal {
+        self.session.directory().requesters.defer_refusal(self.id(), topic, pushes);
+        undecided(wanted, "earlier pushes are still being handled")
+    }
+
+    /// Spares the first calls of a writer a second run of an `App`'s guard, which was asked at `asked_at`.
+    fn remember_permit(&self, permit: &AccessPermit, asked_at: Instant) {
+        if permit.read_only().is_none()
+            && permit.allowed().is_some_and(|allowed| allowed.may_write)
+            && let Some(channel) = Self::admitted(self.session.directory(), self.id(), permit)
+        {
+            let asked = PermissionCheck::at(permit.requester(), asked_at);
+            self.permissions.keep(CachedPermission::new(channel, permit, asked), clock::now());
+        }
     }
 
     /// Joins a channel after the gate has admitted the connection `key`, and starts its presence updates if the client
@@ -315,6 +434,7 @@ impl BoundSession {
             .as_ref()
             .map_or(Some("only the application sends to a user"), AccessPermit::read_only);
         let mut outcome = Outcome { readonly: readonly.map(str::to_owned), ..Outcome::default() };
+        outcome.apart = hub.gate().channels.covers(topic);
         if let Some(before) = &wanted.before {
             Position::parse_token(before).map_err(|error| refusal(&error.to_string()))?;
             return Ok(with_history_page(outcome, topic, wanted));
@@ -351,6 +471,13 @@ impl BoundSession {
         }
         Ok(if wanted.history > 0 { with_history_page(outcome, topic, wanted) } else { outcome })
     }
+}
+
+/// Returns the unhandled pushes for handlers that a client has sent before its `request`.
+fn pushes_before(core: &Core, session: SessionId, request: &PushKey) -> Arc<[PushKey]> {
+    let Some(inbox) = core.replica().inbox(session) else { return Arc::default() };
+    let earlier = inbox.open().take_while(|push| push.key != *request);
+    earlier.filter(|push| !push.is_request()).map(|push| push.key.clone()).collect()
 }
 
 /// Joins a session to a channel. If the topic keeps a history, the session resumes at the client's position, and starts
@@ -457,9 +584,8 @@ fn denial_to_join_refusal(denial: &Denial) -> JoinRefusal {
 
 /// Returns the outcome that makes a client ask again. For a page of history it has an error, so that the client pauses
 /// first and has a reason if it gives up.
-fn undecided(wanted: &Wanted) -> JoinRefusal {
-    let error =
-        wanted.before.is_some().then(|| "earlier pushes are still being handled".to_owned());
+fn undecided(wanted: &Wanted, why: &str) -> JoinRefusal {
+    let error = wanted.before.is_some().then(|| why.to_owned());
     Box::new(Outcome { error, again: true, ..Outcome::default() })
 }
 

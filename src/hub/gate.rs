@@ -27,6 +27,7 @@ mod channels;
 mod decision_cache;
 mod denial;
 mod dry_run;
+mod guard_runs;
 mod mailbox;
 mod page_memory;
 mod permit;
@@ -63,6 +64,7 @@ pub(crate) use self::{
     decision_cache::REUSED_FOR,
     denial::{Cause, Denial},
     dry_run::DryRun,
+    guard_runs::{GuardAnswer, GuardCheck, GuardRuns, GuardedConnection, RunPurpose, SLOW_GUARD},
     mailbox::GatedMailbox,
     page_memory::{HeldPage, PageMemory},
     permit::AccessPermit,
@@ -107,6 +109,7 @@ pub(crate) struct Gate {
     guards: Vec<(Template, Guard)>,
     pub(crate) channels: ChannelKinds,
     pub(crate) channel_guards: ChannelGuards,
+    pub(crate) runs: GuardRuns,
     pub(crate) limiter: RateLimiter,
     pub(crate) states: SharedStateLoader,
     page_memory: PageMemory,
@@ -490,7 +493,7 @@ impl Gate {
             self.limiter.check_request(hub, permit, intent)?;
         }
         permit.allowed =
-            self.channel_guards.ask(hub, &permit.requester, &topic).await?.map(Arc::new);
+            ChannelGuards::ask(&self.channels, &permit.requester, &topic).await?.map(Arc::new);
         if matches!(intent, Intent::Post | Intent::Further { .. } | Intent::Subscribe)
             && permit.route.as_ref().is_some_and(|route| !self.has_guard_for_route(route))
         {

@@ -87,7 +87,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// It runs when a client subscribes or reconnects, before loads, and for calls. For calls, the node remembers its
     /// answer for up to 10 s. [`Topic::remove_person`](crate::Topic::remove_person) ends access at once.
     ///
-    /// If the guard fails or takes more than 3 s, a call is refused as `unavailable`, and a page keeps trying to
+    /// If the guard fails or takes more than 10 s, a call is refused as `unavailable`, and a page keeps trying to
     /// subscribe.
     pub fn new<A, F>(guard: F) -> Self
     where

@@ -16,7 +16,7 @@ use uuid::Uuid;
 use super::{Feed, Negotiation, presence};
 use crate::{
     base::{Tasks, clock, logging::debug},
-    hub::{AccessPermit, Application, Call, Hub, connection::Transport},
+    hub::{AccessPermit, Application, Call, GuardedConnection, Hub, connection::Transport},
     id::{SessionId, TopicName},
     proto::{Attached, AttachmentKey, Bookmark, Core, Holder, Parting, Position},
 };
@@ -74,6 +74,9 @@ impl Feed {
         let waited = clock::now() - arrived;
         let connection = negotiation.connection();
         let attached = hub.attach_after(waited, requested, new_id, permit, connection, request);
+        if attached.resumed && negotiation.has_series() && negotiation.series.is_none() {
+            GuardedConnection::handle_reconnect(hub, attached.session);
+        }
         permit.show(hub, attached.session); // Stores the guard's presence attributes.
         let series = negotiation.has_series().then(|| begin_series(hub, attached.key));
         expire(hub, attached.key, permit.holder()); // For when the credential expires.

@@ -18,6 +18,8 @@ mod private_events;
 mod second_runs;
 mod sign_in;
 #[cfg(feature = "sim")]
+mod slow_guards;
+#[cfg(feature = "sim")]
 mod waiting;
 
 use std::{collections::VecDeque, net::SocketAddr};
@@ -71,6 +73,7 @@ impl Page {
         let mut page = Self::open(addr, &format!("user={user}")).await;
         let outcome = page.subscribe(topic).await;
         assert!(outcome.get("error").is_none(), "{outcome}");
+        assert_eq!(outcome["apart"], true);
         page
     }
 
@@ -81,8 +84,13 @@ impl Page {
     /// Returns the outcome of a subscription.
     async fn request(&mut self, wanted: Value) -> Value {
         let request = json!({ "subscribe": [wanted], "unsubscribe": [] });
-        let key = self.ask(&format!("r{request}")).await;
-        self.answer(&key).await.unwrap()[0].take()
+        loop {
+            let key = self.ask(&format!("r{request}")).await;
+            let outcome = self.answer(&key).await.unwrap()[0].take();
+            if outcome["again"] != true || outcome.get("error").is_some() {
+                return outcome;
+            }
+        }
     }
 
     /// Returns the answer to a call, or the frame that refuses it.

@@ -25,8 +25,8 @@ struct LatestRequest {
     mailbox: Weak<Mailbox>,
     requester: Requester,
     at: Instant,
-    /// The channels that were refused while a push was open, and that push.
-    deferred_refusals: Vec<(TopicName, PushKey)>,
+    /// The channels that were refused while pushes were open, and those pushes.
+    deferred_refusals: Vec<(TopicName, Arc<[PushKey]>)>,
 }
 
 /// Whether a request has another user or other claims than the session's previous one. The first has not.
@@ -68,27 +68,32 @@ impl LatestRequests {
         }
     }
 
-    /// Defers the refusal of a channel: the gate is asked again once the push `key` is handled.
-    pub(crate) fn defer_refusal(&self, session: SessionId, topic: &TopicName, key: PushKey) {
+    /// Defers the refusal of a channel: the gate is asked again once all `pushes` are handled.
+    pub(crate) fn defer_refusal(
+        &self,
+        session: SessionId,
+        topic: &TopicName,
+        pushes: Arc<[PushKey]>,
+    ) {
         if let Some(latest) = self.0.lock().get_mut(&session)
             && latest.deferred_refusals.len() < SessionState::MAX_TOPICS
         {
-            latest.deferred_refusals.push((topic.clone(), key));
+            latest.deferred_refusals.push((topic.clone(), pushes));
         }
     }
 
-    /// Removes and returns the key of the push for which the refusal of a subscription to `topic` was put off. `None`
+    /// Removes and returns the pushes for which the refusal of a subscription to `topic` was put off. `None`
     /// if no refusal was put off.
     pub(crate) fn take_deferred_refusal(
         &self,
         session: SessionId,
         topic: &TopicName,
-    ) -> Option<PushKey> {
+    ) -> Option<Arc<[PushKey]>> {
         let mut by_session = self.0.lock();
         let deferred_refusals = &mut by_session.get_mut(&session)?.deferred_refusals;
         let index = deferred_refusals.iter().position(|(deferred, _)| deferred == topic)?;
-        let (_, push_key) = deferred_refusals.swap_remove(index);
-        Some(push_key)
+        let (_, pushes) = deferred_refusals.swap_remove(index);
+        Some(pushes)
     }
 
     /// Returns the mailbox that keeps a session's request.

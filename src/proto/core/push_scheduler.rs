@@ -216,12 +216,6 @@ impl Core {
         self.scheduling.is_stopped = true;
     }
 
-    /// Returns the last open push for a handler that the client has sent before the request `key`.
-    pub(crate) fn last_push_before(&self, session: SessionId, key: &PushKey) -> Option<PushKey> {
-        let earlier = self.replica.inbox(session)?.open().take_while(|push| push.key != *key);
-        earlier.filter(|push| !push.is_request()).last().map(|push| push.key.clone())
-    }
-
     pub(super) fn queue_of(&self, push: &OpenPush) -> PushQueue {
         self.scheduling.topics.queue_of(&push.key, &push.message)
     }

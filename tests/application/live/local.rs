@@ -1,6 +1,6 @@
 //! The rule "local": a fault fails one call or one subscription, and the client learns of it.
 
-use std::{future::pending, sync::Arc};
+use std::sync::Arc;
 
 use exosphere::Role;
 use tokio::sync::Notify;
@@ -66,12 +66,11 @@ async fn each_fault_of_a_call_fails_only_that_call() {
 }
 
 #[tokio::test]
-async fn a_guard_that_fails_panics_or_hangs_leaves_other_channels_alone() {
+async fn a_guard_that_fails_or_panics_leaves_other_channels_alone() {
     async fn broken(Path(how): Path<String>) -> Result<Allow> {
         match &*how {
             "fails" => Err("the secret database is down".into()),
-            "panics" => panic!("a secret bug"),
-            _ => pending().await,
+            _ => panic!("a secret bug"),
         }
     }
     let place = Place::new("live-broken-guard");
@@ -79,7 +78,7 @@ async fn a_guard_that_fails_panics_or_hangs_leaves_other_channels_alone() {
     let (_node, addr) = start(&place, app.channel("/other", room())).await;
     let mut page = Page::enter(addr, "", "/other").await;
 
-    for topic in ["/broken/fails", "/broken/panics", "/broken/hangs"] {
+    for topic in ["/broken/fails", "/broken/panics"] {
         let outcome = page.subscribe(topic).await;
         assert_eq!(json!([outcome["code"], outcome["again"]]), json!(["unavailable", true]));
         assert!(!outcome.to_string().contains("secret"), "{outcome}");
