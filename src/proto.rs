@@ -80,12 +80,15 @@ pub use log::{
     topic_log::{Cursor, History, LogLimits, TopicLog},
     topics::{TopicKey, TopicState, Topics},
 };
-#[cfg(feature = "node")]
-pub(crate) use membership::public_urls::{ClientLocation, PublicUrls};
 pub use membership::{
     announcement::{Announcement, InvalidAnnouncement, MemberState},
     events::NodeEvent,
     roster::{Departure, Member, MemberEvent, Roster},
+};
+#[cfg(feature = "node")]
+pub(crate) use membership::{
+    catalog::ChannelPart,
+    public_urls::{ClientLocation, PublicUrls},
 };
 pub use op::Op;
 #[cfg(any(feature = "nats", feature = "redis"))]

@@ -24,7 +24,7 @@ use crate::{
     id::{SessionId, TopicName},
     message::{Refusal, refusal::code},
     proto::{
-        AttachmentKey, Backoff, Choice, Core,
+        AttachmentKey, Backoff, ChannelPart, Choice, Core,
         wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
     },
     server,
@@ -66,7 +66,7 @@ impl ClusterLookup {
     }
 
     /// Refuses a topic that cannot be a channel, and records the refusal. A channel's name begins with a slash, and a
-    /// guard covers it.
+    /// guard covers it. The refusal is temporary if a peer has the channel.
     pub(super) fn check_is_channel(
         &self,
         requester: &Requester,
@@ -79,7 +79,9 @@ impl ClusterLookup {
         let principal = requester.holder().principal.clone();
         let subject =
             RefusedClient { topic: Some(topic.clone()), principal, ..RefusedClient::default() };
-        let denial = if gate.channels.is_empty() {
+        let denial = if let Err(for_now) = self.hub.check_peers_lack(topic, ChannelPart::Guard) {
+            for_now.into()
+        } else if gate.channels.is_empty() {
             Denial::new(RefusalCause::Guard, NOT_OPEN)
         } else {
             Refusal::new("there is no such channel").with_code(code::NOT_FOUND).into()

@@ -6,11 +6,14 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    PresenceSharing, Rates,
+    Hub, Incident, PresenceSharing, Rates, Refusal,
     gate::{ChannelGuard, Template},
     shared_state::Loader,
 };
-use crate::proto::History;
+use crate::{
+    message::refusal::code,
+    proto::{ChannelPart, History},
+};
 
 /// One kind of channel. Its route holds this record next to its handlers.
 pub(crate) struct ChannelKind {
@@ -60,5 +63,37 @@ impl ChannelKinds {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+}
+
+impl Hub {
+    /// Checks that no live peer has a part of a channel that this node lacks. The caller then refuses for good.
+    ///
+    /// # Errors
+    ///
+    /// A peer has it, as during a deploy. The refusal is temporary, and operators get a warning.
+    pub(crate) fn check_peers_lack(
+        &self,
+        topic: &str,
+        part: ChannelPart<'_>,
+    ) -> Result<(), Refusal> {
+        let Some(roster) = self.gate().roster.get() else { return Ok(()) };
+        let roster = roster.borrow().clone();
+        let matches = |pattern: &&str| {
+            // Comparing the fixed beginning saves parsing most patterns.
+            pattern.split('{').next().is_some_and(|fixed| topic.starts_with(fixed))
+                && Template::parse(pattern).is_ok_and(|template| template.matches(topic))
+        };
+        let Some(pattern) = roster.patterns_of_other_releases(part).into_iter().find(matches)
+        else {
+            return Ok(());
+        };
+        let why = match part {
+            ChannelPart::Guard => "only other nodes have this channel".to_owned(),
+            ChannelPart::Load => "only other nodes have this state".to_owned(),
+            ChannelPart::Handler(name) => format!("only other nodes have the handler {name:?}"),
+        };
+        self.warnings().note(Incident::Deploy, pattern, &why);
+        Err(Refusal::temporary(format!("{why}: try again")).with_code(code::UNAVAILABLE))
     }
 }

@@ -51,6 +51,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Response, request::Parts};
+use tokio::sync::watch;
 
 #[cfg(feature = "live")]
 pub(crate) use self::presence_attributes::{ShowError, show};
@@ -83,7 +84,7 @@ use super::{ChannelKinds, EXPIRED, Hub, Refusal, shared_state::SharedStateLoader
 use crate::{
     base::{clock, message_of},
     id::{Principal, SessionId, TopicName, path},
-    proto::Close,
+    proto::{Close, Roster},
 };
 
 /// How long a guard may take.
@@ -119,6 +120,8 @@ pub(crate) struct Gate {
     refusals: Refusals,
     /// Set once the node has its secret.
     pub(crate) user_keys: OnceLock<UserKeys>,
+    /// The live nodes, with their channels. Set once the node has begun to gossip.
+    pub(crate) roster: OnceLock<watch::Receiver<Roster>>,
 }
 
 /// The application's function that authenticates a request.

@@ -33,7 +33,7 @@ use super::{
 use crate::{
     base::{OnDrop, clock, message_of},
     id::TopicName,
-    proto::{Close, wire::rows::Rows},
+    proto::{ChannelPart, Close, wire::rows::Rows},
 };
 
 /// How many loads a node runs at once, unless the application says so.
@@ -392,7 +392,10 @@ impl ClientLoader<'_> {
         };
         let found =
             found.and_then(|(pattern, load)| Some((pattern.params(topic)?, Arc::clone(load))));
-        let (params, load) = found.ok_or_else(|| Denial::new(RefusalCause::Guard, NO_STATE))?;
+        let Some((params, load)) = found else {
+            hub.check_peers_lack(topic, ChannelPart::Load)?;
+            return Err(Denial::new(RefusalCause::Guard, NO_STATE));
+        };
         let is_write = false;
         let access = Access::new(requester.clone(), topic.clone(), params, is_write);
         let access = access.for_load(rows, allowed.cloned());

@@ -202,6 +202,8 @@ incidents! {
     TopicName, "topic_name": "no page hears this topic, because its name lacks the leading slash of the channel";
     UnservedTopic, "unserved_topic": "a backend has published to a path that no channel or route serves: compare it with \
         the patterns of the `App`";
+    Deploy, "deploy": "clients ask for a channel or a handler that only other nodes have: finish the deploy, so that all \
+        nodes have the same `App`";
     SecondRun, "second_run": "a handler ran again and emitted other data in place of an earlier event, so its readers got \
         a gap: give such events keys, with `emit_once` or `publish_once`";
     Change, "change": "a committed change or its answer could not be sent, so clients got only its version: correct the \

@@ -35,7 +35,7 @@ use crate::{
     base::{WarningLimiter, clock, logging::warn, message_of},
     hub::{AnswerSlot, Call, CurrentCall, current_question, show},
     message::{Message, event::Named, refusal::code},
-    proto::{CallError, Close, CloseCode, FailureKind, ShownBy},
+    proto::{CallError, ChannelPart, Close, CloseCode, FailureKind, ShownBy},
 };
 
 /// After how long a handler is reported, because it delays its client's later calls to that channel.
@@ -99,13 +99,18 @@ impl Handlers {
         message: Message,
         slot: Option<AnswerSlot>,
     ) -> Result<(), CallError> {
-        let (handler, data) = self.find(&message).map_err(HandlerError::into_call_error)?;
+        let (handler, data) =
+            self.find(session, &message).map_err(HandlerError::into_call_error)?;
         CurrentCall::set_handler(&self.pattern, Some(handler.info.name));
         Run { pattern: &self.pattern, handler, session, data, slot }.run_and_count().await
     }
 
     /// Returns the handler of a call, and the call's data.
-    fn find<'a>(&self, message: &'a Message) -> Result<(&NamedHandler, &'a RawValue)> {
+    fn find<'a>(
+        &self,
+        session: &Session,
+        message: &'a Message,
+    ) -> Result<(&NamedHandler, &'a RawValue)> {
         if let Some(limit) = self.max_message_bytes.filter(|&limit| message.len() > limit) {
             let why =
                 format!("the call has {} bytes, and this channel takes {limit}", message.len());
@@ -117,6 +122,7 @@ impl Handlers {
         match self.handlers.iter().find(|handler| handler.info.name == name) {
             Some(handler) => Ok((handler, data)),
             None => {
+                session.hub().check_peers_lack(session.path(), ChannelPart::Handler(&name))?;
                 refuse(code::UNKNOWN_EVENT, format!("this channel has no handler \"{name:.64}\""))
             }
         }

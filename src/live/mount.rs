@@ -33,7 +33,7 @@ use crate::{
         refusal::code,
     },
     proto::{
-        Close, History,
+        Announcement, Close, History,
         wire::{MAX_MESSAGE_BYTES, channels::USERS},
     },
 };
@@ -124,6 +124,14 @@ impl MountedApps {
         }
         target.gate.set_channels(ChannelKinds::new(kinds));
         self.install_entry(&mut target).map_err(|why| invalid(self.path(), why))
+    }
+
+    /// Adds the channels to what a node announces to its peers.
+    pub(crate) fn announce(&self, announcement: &mut Announcement) {
+        for channel in &self.channels {
+            let handlers = channel.handlers.iter().map(|(info, _)| info.name);
+            announcement.catalog.add(&channel.pattern, handlers, channel.load.is_some());
+        }
     }
 
     /// Returns the names and values of the settings that operators see.

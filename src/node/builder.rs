@@ -531,6 +531,7 @@ async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<
     let secret = mesh.cookie_keys().first().filter(|_| is_secret_set);
     let secret = secret.map_or(cluster.as_bytes(), |key| key);
     hub.gate().user_keys.get_or_init(|| crate::hub::UserKeys::new(secret));
+    hub.gate().roster.get_or_init(|| mesh.roster());
     Ok(mesh)
 }
 

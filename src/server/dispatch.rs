@@ -40,6 +40,7 @@ use crate::{
     base::{Tasks, clock},
     hub::{AccessPermit, Application, Denial, Hub, Intent, Requester, connection::Transport},
     id::{SessionId, TopicName, path, path::InvalidPath},
+    proto::ChannelPart,
 };
 
 /// How long a client may take for the body of a request. Each piece that arrives adds some time.
@@ -186,6 +187,9 @@ impl Server {
         let is_bare = self.application.is_bare(path.as_str());
         if !is_bare && !self.application.has_route(path.as_str()) {
             let script = script::answer(&parts.method, path.as_str(), &parts.headers);
+            if script.is_none() {
+                self.hub.check_peers_lack(&path, ChannelPart::Guard).map_err(Denial::from)?;
+            }
             return Err(script.unwrap_or_else(responses::not_found));
         }
         if !self.connect_policy.allows_origin(parts) {

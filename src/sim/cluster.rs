@@ -217,6 +217,13 @@ impl Cluster {
         self.network.put(node, Some(sim_node));
     }
 
+    /// Replaces the application of the nodes that [restart](Self::restart) from now on.
+    #[cfg(feature = "live")]
+    #[doc(hidden)]
+    pub fn deploy<S>(&mut self, app: crate::live::App<S>) {
+        self.settings.apps = Some(app.apps);
+    }
+
     /// Stops the timers, the handlers and the links of a running node, until it [thaws](Self::thaw). The caller must
     /// stall its connections to that node.
     #[doc(hidden)]

@@ -190,8 +190,15 @@ impl SimulatedNode {
                 store.load(core, now);
             }
         });
-        let member = Member::new(id, addr, Some(Arc::new(Announcement::default())));
+        #[cfg_attr(not(feature = "live"), expect(unused_mut))]
+        let mut announcement = Announcement::default();
+        #[cfg(feature = "live")]
+        if let Some(apps) = &settings.apps {
+            apps.announce(&mut announcement);
+        }
+        let member = Member::new(id, addr, Some(Arc::new(announcement)));
         let roster = watch::Sender::new(Roster::new(member.clone(), []));
+        hub.gate().roster.get_or_init(|| roster.subscribe());
         let members = Members::new(roster.subscribe());
         let span = info_span!(parent: Span::none(), "node", id = %id.short());
         let routes = Routes::new(app.table, Arc::clone(&hub), tasks.clone(), members, span.clone());

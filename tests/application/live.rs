@@ -6,6 +6,8 @@ mod answers;
 #[cfg(feature = "sim")]
 mod apart;
 mod compiler;
+#[cfg(feature = "sim")]
+mod deploys;
 mod ephemeral;
 #[cfg(feature = "sim")]
 mod listeners;

@@ -31,6 +31,7 @@ impl Builder {
         for (setting, value) in apps.describe() {
             self.shown.add(setting, value);
         }
+        apps.announce(&mut self.mesh.announcement);
         apps.install(Target {
             table: &mut self.routes,
             gate: &mut self.gate,

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use thiserror::Error;
 
+use super::catalog::Catalog;
 use crate::proto::wire::ProtocolRange;
 
 /// A node's state, as it announces it to the others.
@@ -50,6 +51,8 @@ pub struct Announcement {
     pub(crate) local_url: Option<String>,
     /// The loopback ports of all nodes that it has known. Their pages may outlive them.
     pub(crate) page_ports: Vec<u16>,
+    /// The channels of its applications. They never change.
+    pub(crate) catalog: Catalog,
 }
 
 impl Announcement {
@@ -130,9 +133,9 @@ impl Announcement {
     const PAGE_PORTS: &str = "pages";
 
     /// Returns the names and values of the gossip entries.
-    pub(crate) fn entries(&self) -> [(&'static str, String); 7] {
+    pub(crate) fn entries(&self) -> Vec<(&'static str, String)> {
         let tags = self.tags.iter().map(|(name, value)| format!("{name}={value}"));
-        [
+        let mut entries = vec![
             (Self::PROTOCOL, self.protocol.to_string()),
             (Self::STATE, self.state.to_string()),
             (Self::ROLE, self.role.clone().unwrap_or_default()),
@@ -140,7 +143,9 @@ impl Announcement {
             (Self::URL, self.url.clone().unwrap_or_default()),
             (Self::LOCAL_URL, self.local_url.clone().unwrap_or_default()),
             (Self::PAGE_PORTS, self.page_ports.iter().map(|port| format!("{port} ")).collect()),
-        ]
+        ];
+        entries.extend(self.catalog.entries());
+        entries
     }
 
     /// Reads a peer's gossip entries. An invalid entry counts as missing.
@@ -163,6 +168,7 @@ impl Announcement {
             url: entry(Self::URL).filter(|url| is_url(url)).map(str::to_owned),
             local_url: entry(Self::LOCAL_URL).filter(|url| is_url(url)).map(str::to_owned),
             page_ports: ports.filter_map(|port| port.parse().ok()).collect(),
+            catalog: Catalog::read(entry),
         }
     }
 }
@@ -182,6 +188,7 @@ mod tests {
             url: Some("https://a.example:8443".into()),
             local_url: Some("http://127.0.0.1:8080".into()),
             page_ports: vec![8080, 8081],
+            catalog: Catalog::EMPTY,
         }
     }
 

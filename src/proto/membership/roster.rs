@@ -30,6 +30,7 @@ static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     url: None,
     local_url: None,
     page_ports: Vec::new(),
+    catalog: super::catalog::Catalog::EMPTY,
 };
 
 impl Member {
@@ -117,6 +118,18 @@ impl Roster {
     /// Returns the nodes, by address.
     pub fn members(&self) -> &[Member] {
         &self.0
+    }
+
+    /// Returns the patterns of the channels that have `part` on a peer whose applications differ from this node's.
+    #[cfg(feature = "node")]
+    pub(crate) fn patterns_of_other_releases(
+        &self,
+        part: super::catalog::ChannelPart<'_>,
+    ) -> std::collections::BTreeSet<&str> {
+        let own = self.0.iter().find(|member| member.this).map(|own| &own.announcement().catalog);
+        let catalogs = self.0.iter().map(|member| &member.announcement().catalog);
+        let others = catalogs.filter(|catalog| Some(*catalog) != own);
+        others.flat_map(|catalog| catalog.patterns_with(part)).collect()
     }
 
     /// Returns the newest version of the protocol that all nodes speak. While a cluster is upgraded

@@ -23,7 +23,7 @@ use crate::{
     id::{SessionId, TopicName},
     message::{Message, refusal::Details},
     proto::{
-        Close, CloseCode, SessionRecord,
+        ChannelPart, Close, CloseCode, SessionRecord,
         wire::channels::{OWN_USER, USERS},
     },
     server::{Feed, Negotiation, attaching},
@@ -247,6 +247,7 @@ impl Dispatcher {
         if self.application.has_route(topic.as_str()) {
             Ok(topic)
         } else {
+            self.hub.check_peers_lack(&topic, ChannelPart::Guard).map_err(Denial::from)?;
             Err(Status::not_found("no handler serves this topic"))
         }
     }

@@ -25,7 +25,7 @@ use crate::{
     hub::{AccessPermit, Call, Denial, Intent, Rejection, connection::Transport},
     id::{InvalidTopicName, SessionId, TopicName},
     message::{Refusal, refusal::code},
-    proto::{Attached, Close, CloseCode, Core, Offsets, Position},
+    proto::{Attached, ChannelPart, Close, CloseCode, Core, Offsets, Position},
     server::{Feed, Negotiation, attaching},
 };
 
@@ -249,6 +249,12 @@ impl EngineConnection {
             return Ok(application.admit(&self.requester(auth)?, &path, intent).await?);
         }
         if namespace != INBOX {
+            if let Ok(path) = path_of(namespace) {
+                self.endpoint
+                    .hub
+                    .check_peers_lack(&path, ChannelPart::Guard)
+                    .map_err(Denial::from)?;
+            }
             return Err(Rejection::new("Invalid namespace").into());
         }
         let mut requester = self.requester(auth)?;

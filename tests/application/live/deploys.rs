@@ -1,0 +1,101 @@
+//! Two releases of an application in one cluster.
+
+use std::time::Duration;
+
+use exosphere::{client::CallError, sim::Cluster};
+use tokio::time::{sleep, timeout};
+
+use super::*;
+use crate::support::{meet, until};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn old_release() -> App {
+    App::new().channel("/room", Channel::new(anyone))
+}
+
+fn new_release() -> App {
+    let room = Channel::new(anyone).on("say", say).load(async || Ok(Versioned::new(1, 7)));
+    App::new().channel("/room", room).channel("/poll/{id}", Channel::new(anyone).on("say", say))
+}
+
+/// Starts three nodes, of which only node 1 has the old release.
+fn mixed_cluster() -> Cluster {
+    let mut cluster = Cluster::builder(1).mount(old_release()).start().unwrap();
+    cluster.deploy(new_release());
+    for node in [0, 2] {
+        cluster.restart(node);
+        cluster.run_for(10 * SECOND);
+    }
+    cluster
+}
+
+#[test]
+fn a_new_channel_and_a_new_state_open_once_the_old_node_is_gone() {
+    let cluster = mixed_cluster();
+    cluster.run(async {
+        let ana = cluster.connect(1, "/live").await.unwrap();
+
+        let (poll, state, ()) = tokio::join!(
+            ana.subscribe("/poll/1").into_future(),
+            ana.shared_state::<u32>("/room").into_future(),
+            async {
+                sleep(2 * SECOND).await;
+                cluster.crash(1);
+            }
+        );
+
+        assert_eq!(poll.unwrap().call("say", "a").await, Ok(1));
+        assert_eq!(state.unwrap().current().unwrap(), 7);
+    });
+}
+
+#[test]
+fn a_subscriber_that_passes_an_old_node_misses_nothing() {
+    let cluster = mixed_cluster();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let poll = ana.subscribe("/poll/1").await.unwrap();
+        let mut said = poll.on(SAID);
+        sleep(SECOND).await;
+        cluster.crash(0);
+        sleep(10 * SECOND).await;
+
+        let refused = poll.call::<usize>("say", "a").await.unwrap_err();
+        assert_eq!(refused.code(), Some("unavailable"));
+        cluster.topic(2, "/poll/1").unwrap().emit(SAID, "meanwhile".to_owned()).await.unwrap();
+        sleep(100 * SECOND).await;
+        cluster.crash(1);
+
+        assert_eq!(said.next().await.unwrap().data, "meanwhile");
+    });
+}
+
+#[test]
+fn a_new_handler_is_unavailable_and_a_misspelt_name_fails_for_good() {
+    let cluster = mixed_cluster();
+    cluster.run(async {
+        let ana = cluster.connect(1, "/live").await.unwrap();
+        let room = ana.subscribe("/room").await.unwrap();
+        for (name, code) in [("say", "unavailable"), ("sya", "unknown_event")] {
+            let result = room.call::<usize>(name, "a").await;
+            let Err(CallError::Refused(refusal)) = result else { panic!("{result:?}") };
+            assert_eq!((refusal.code(), refusal.is_temporary()), (Some(code), name == "say"));
+        }
+        assert!(timeout(SECOND, ana.subscribe("/pol/1")).await.unwrap().is_err());
+    });
+}
+
+#[tokio::test]
+async fn gossip_tells_an_old_node_which_posts_to_refuse_only_for_now() {
+    let place = Place::new("live-deploy");
+    let (old, addr) = start(&place, old_release()).await;
+    let (new, _) = start(&place, new_release()).await;
+    meet([&old, &new]).await;
+    let has_heard = || old.members().current().members().iter().all(|member| member.has_told());
+    until("the announcement arrives", has_heard).await;
+
+    for (path, status) in [("/poll/1", 503), ("/room", 503), ("/pol/1", 404)] {
+        assert_eq!(post(addr, path, br#"["say","a"]"#).await.status, status, "{path}");
+    }
+}
