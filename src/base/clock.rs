@@ -1,6 +1,6 @@
 //! The one place that reads the clock.
 
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 /// Returns the current time of the runtime, which a test can pause.
 #[expect(clippy::disallowed_methods, reason = "this is the place")]
@@ -19,6 +19,7 @@ pub(crate) fn is_paused() -> bool {
 }
 
 /// Returns the calendar time, for limits that are dates. It may jump.
+#[cfg(feature = "node")]
 #[expect(clippy::disallowed_methods, reason = "this is the place")]
 pub(crate) fn calendar() -> SystemTime {
     #[cfg(all(feature = "node", feature = "sim"))]
@@ -28,10 +29,15 @@ pub(crate) fn calendar() -> SystemTime {
     SystemTime::now()
 }
 
-/// Returns the calendar time in milliseconds since 1970.
+/// Returns the calendar time in milliseconds since 1970, for deadlines. It follows a paused clock, as timeouts do.
+#[expect(clippy::disallowed_methods, reason = "this is the place")]
 pub(crate) fn unix_millis() -> u64 {
-    let since = calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let real = Instant::now();
+    let ahead = now().saturating_duration_since(real);
+    let behind = real.saturating_duration_since(now());
+    millis((since + ahead).saturating_sub(behind))
 }
 
 /// Sets the calendar of this thread, for tests. From then on, it follows the runtime's clock.
@@ -48,5 +54,5 @@ thread_local! {
 
 /// Returns an instant so far ahead that a timer set to it never fires.
 pub(crate) fn far_off() -> Instant {
-    now() + std::time::Duration::from_secs(86_400 * 365)
+    now() + Duration::from_secs(86_400 * 365)
 }

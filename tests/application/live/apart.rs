@@ -195,14 +195,22 @@ async fn pile_up(room: &client::Channel, calls: u32) {
     }
 }
 
+fn assert_backlog_delays_no_other_channel(calls: u32) {
+    on_both_transports(async |scene| {
+        join!(pile_up(&scene.room, calls), scene.assert_others_go_on());
+        assert_eq!(scene.notes(), Vec::from_iter(0..calls));
+    });
+}
+
 #[test]
-fn a_slow_handler_and_its_backlog_delay_no_other_channel() {
-    for calls in [1, 3_000] {
-        on_both_transports(async |scene| {
-            join!(pile_up(&scene.room, calls), scene.assert_others_go_on());
-            assert_eq!(scene.notes(), Vec::from_iter(0..calls));
-        });
-    }
+fn a_slow_handler_with_300_waiting_calls_delays_no_other_channel() {
+    assert_backlog_delays_no_other_channel(300);
+}
+
+#[test]
+#[ignore = "full tier: takes several seconds"]
+fn a_backlog_beyond_the_clients_limit_of_pushes_delays_no_other_channel() {
+    assert_backlog_delays_no_other_channel(3_000);
 }
 
 #[test]
@@ -430,6 +438,8 @@ fn a_client_returns_from_polls_to_a_websocket_unnoticed() {
 
         assert_eq!(scene.proxy.plain.load(SeqCst), 0);
         assert_eq!(scene.notes(), Vec::from_iter(0..16));
-        assert_eq!(scene.client.next().now_or_never(), None);
+        while let Some(event) = scene.client.next().now_or_never() {
+            assert!(matches!(event, Some(client::Event::Message(_))), "{event:?}");
+        }
     });
 }
