@@ -413,7 +413,7 @@ impl<C: HandlerCall> Mailbox<C> {
         let mut queue = self.queue.lock();
         let queued = queue.next_due().and_then(|index| queue.remove(index));
         match &queued {
-            Some(queued) => queue.running.push(queued.order),
+            Some(queued) => queue.mark_running(queued.order),
             None => queue.stop_starting(),
         }
         let waiting =
@@ -449,12 +449,17 @@ impl<C: HandlerCall> Queue<C> {
         Some(queued)
     }
 
+    fn mark_running(&mut self, order: Order) {
+        self.running.reserve_exact(1); // Most sessions never run two calls at once.
+        self.running.push(order);
+    }
+
     fn stop_starting(&mut self) {
         self.is_starting = false;
         // An idle session keeps no buffer.
         if self.calls.is_empty() {
             self.calls = VecDeque::new();
-            self.running.shrink_to_fit();
+            self.running.shrink_to(1);
         }
     }
 

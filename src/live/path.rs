@@ -243,7 +243,7 @@ mod tests {
 
     fn code_of<T: DeserializeOwned>(params: &[(&str, &str)]) -> Option<String> {
         let error = parse::<T>(params).err()?;
-        error.into_failed_call().to_refusal().code().map(str::to_owned)
+        error.into_call_error().answer().to_refusal().code().map(str::to_owned)
     }
 
     #[test]

@@ -19,7 +19,18 @@ impl<C: HandlerCall> Mailbox<C> {
     ///
     /// The caller must hold no lock that a handler can wait for, and must not be a handler itself.
     pub(crate) fn try_call(self: &Arc<Self>, call: C) -> Result<(), MailboxFull<C>> {
-        self.call_after(|| self.try_post(call))
+        let order = self.handler.order_of(&call);
+        let mut queue = self.queue.lock();
+        if queue.is_starting || !queue.running.is_empty() || !queue.calls.is_empty() {
+            drop(queue);
+            return self.call_after(|| self.try_post(call));
+        }
+        // The call skips the queue, which would allocate.
+        queue.is_starting = true;
+        queue.mark_running(order);
+        drop(queue);
+        self.start_one(QueuedCall { call, order, answer: None });
+        Ok(())
     }
 
     /// Runs `action`, which may queue a call in this mailbox, and returns its result. If that call may begin, it does so
@@ -28,12 +39,17 @@ impl<C: HandlerCall> Mailbox<C> {
         let is_starter = self.try_become_starter();
         let result = action();
         if is_starter && let Some(queued) = self.take() {
-            self.start(queued);
-            if !self.try_stop_starting() {
-                self.spawn_starter(Span::current());
-            }
+            self.start_one(queued);
         }
         result
+    }
+
+    /// Begins a call, and leaves further ones to a new task.
+    fn start_one(self: &Arc<Self>, queued: QueuedCall<C>) {
+        self.start(queued);
+        if !self.try_stop_starting() {
+            self.spawn_starter(Span::current());
+        }
     }
 
     /// Passes the right to begin calls on to a new task.

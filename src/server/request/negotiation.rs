@@ -484,6 +484,7 @@ mod tests {
              &Content-Type=application%2Fjson&X-atmo-protocol=true&_=1724300000000",
         );
         let expected = Negotiation {
+            paused: Box::default(),
             accepts_events: false,
             parts: false,
             allows_delayed_marks: false,

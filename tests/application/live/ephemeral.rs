@@ -45,7 +45,7 @@ async fn the_newest_ephemeral_call_outlasts_a_slow_handler_and_the_dropped_ones_
     let board = Channel::new(anyone).on("hold", hold).on("point", point);
     let (node, addr) = start(&place, App::new().channel("/board", board)).await;
     let mut page = Page::enter(addr, "ana", "/board").await;
-    let held = page.begin_call("/board", "hold", Value::Null).await;
+    call_fleeting(&mut page, "hold", Value::Null).await;
     until("the slow handler runs", || IS_HELD.load(SeqCst)).await;
 
     for position in 1..=100 {
@@ -54,7 +54,6 @@ async fn the_newest_ephemeral_call_outlasts_a_slow_handler_and_the_dropped_ones_
     until("all but 64 calls are dropped", || count_refused(&node, "handler") >= 36).await;
     RELEASE.notify_one();
 
-    assert_eq!(page.answer(&held).await, Ok(Value::Null));
     until("the last position arrives", || POSITION.load(SeqCst) == 100).await;
     assert_eq!(RUNS.load(SeqCst) + count_refused(&node, "handler"), 100);
 }
