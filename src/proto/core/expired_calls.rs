@@ -39,15 +39,10 @@ impl Core {
 
     /// Returns whether a lost node may have begun an open call.
     pub fn is_inherited(&self, session: SessionId, key: &PushKey) -> bool {
-        let Some(&OpenPush { id, .. }) = self.replica.open_push(session, key) else { return false };
-        let has_stayed_here = id.origin == self.id
-            && self
-                .replica
-                .session(session)
-                .is_some_and(|known| known.claim.node == self.id && known.claim.seq < id.seq);
-        !has_stayed_here
-            && (self.peers.liveness.is_lost(id.origin)
-                || self.scheduling.known_at_last_loss.covers(id))
+        self.replica.open_push(session, key).is_some_and(|push| {
+            let mut owners = push.former_owners.iter().chain([&push.id.origin]);
+            owners.any(|&node| self.peers.liveness.is_lost(node))
+        })
     }
 
     fn may_be_running(&self, session: SessionId, push: &OpenPush) -> bool {

@@ -124,7 +124,6 @@ impl Core {
         }
         let is_newly_dead = self.peers.liveness.handle_dead(node, now);
         if is_newly_dead {
-            self.scheduling.known_at_last_loss = self.replica.known().clone();
             self.waits.handle_peers_changed(now);
             self.report_closes_missed_by(node, now);
             self.adopt_orphans(now);

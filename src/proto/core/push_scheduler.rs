@@ -14,7 +14,7 @@ use crate::{
     id::{MessageId, PushKey, Seq, SessionId},
     message::Message,
     proto::{
-        Core, CoreEvent, Op, OpenPush, Parting, Position, PushQueue,
+        Core, CoreEvent, Op, OpenPush, Parting, PushQueue,
         pushing::{
             fence::{Fence, Missing},
             queues::ChannelTopics,
@@ -28,8 +28,6 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct Scheduling {
     pub(super) topics: ChannelTopics,
-    /// The operations that this node had when it last lost a peer. That peer may have begun the pushes among them.
-    pub(super) known_at_last_loss: Position,
     /// The number of this node's last run.
     last_run: Seq,
     /// True if this node leaves further pushes to its peers.

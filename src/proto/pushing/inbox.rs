@@ -96,6 +96,8 @@ pub struct OpenPush {
     pub(crate) events: EarlierEvents,
     /// This node's run of the push, if this node has begun one.
     pub(crate) runner: Option<Runner>,
+    /// The nodes that have lost the session while this push was open. Each may have begun it.
+    pub(crate) former_owners: Vec<NodeId>,
 }
 
 impl OpenPush {
@@ -109,6 +111,7 @@ impl OpenPush {
             effects: BTreeMap::new(),
             events: EarlierEvents::default(),
             runner: None,
+            former_owners: Vec::new(),
         }
     }
 
@@ -245,6 +248,13 @@ impl Inbox {
         let push = self.open.iter_mut().find(|push| push.runner.is_none() && is_in_queue(push))?;
         push.runner = Some(runner);
         Some(push)
+    }
+
+    /// Records that a node has owned the session, and so may have begun its open pushes.
+    pub(in crate::proto) fn note_former_owner(&mut self, node: NodeId) {
+        for push in self.open.iter_mut().filter(|push| !push.former_owners.contains(&node)) {
+            push.former_owners.push(node);
+        }
     }
 
     /// Returns the pushes that this node's handler is running.

@@ -248,6 +248,9 @@ impl Replica {
             known.session.presence = session.presence;
             self.changes.push_back(Change::Detached(id));
         }
+        if session.claim != before {
+            known.inbox.note_former_owner(session.claim.min(before).node);
+        }
         if session.claim > before {
             known.session = session;
         }

@@ -168,17 +168,17 @@ fn a_withdrawal_ends_a_waiting_call_and_reaches_the_node_of_a_running_one() {
 
 #[test]
 fn a_call_is_inherited_only_if_a_lost_node_may_have_had_its_session() {
-    for has_moved in [false, true] {
+    for was_there in [false, true] {
         let mut story = Story::new();
         let key = story.call(0);
         story.nodes.settle();
-        if has_moved {
-            story.move_to(2);
+        for id in [if was_there { 2 } else { 3 }, 1] {
+            story.move_to(id);
             story.nodes.settle();
         }
         assert!(!story.nodes.get(2).is_inherited(session(), &key));
         story.nodes.kill(2);
-        assert_eq!(story.nodes.get(1).is_inherited(session(), &key), has_moved);
+        assert_eq!(story.nodes.get(1).is_inherited(session(), &key), was_there);
     }
 }
 
