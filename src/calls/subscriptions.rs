@@ -386,7 +386,8 @@ impl BoundSession {
             Err(denial) => denial,
         };
         let refused = denial_to_join_refusal(&denial);
-        if !refused.again && !refused.renew && !answer.earlier_pushes.is_empty() {
+        let may_be_granted = self.session.hub().gate().covers(topic);
+        if may_be_granted && !refused.again && !refused.renew && !answer.earlier_pushes.is_empty() {
             return Err(self.defer_refusal(topic, wanted, answer.earlier_pushes));
         }
         // A client that asks for a page takes a refusal only for the end of that request.
