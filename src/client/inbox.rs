@@ -316,7 +316,9 @@ impl ReceiveQueue {
         if self.live_start_position.is_none() {
             self.live_start_position.clone_from(&mark.position);
         }
-        if self.listeners.routes_by_event_name && self.try_release_idle_marks() {
+        let may_never_poll = self.listeners.routes_by_event_name
+            || self.confirmer.is_supported() && !self.listeners.has_polled;
+        if may_never_poll && self.try_release_idle_marks() {
             return self.make_mark_confirmable(mark);
         }
         // An application that only follows states need not read the events about its connection.

@@ -46,7 +46,7 @@ pub(super) struct Listeners {
     /// True once the application has made a call, or has listened.
     pub(super) routes_by_event_name: bool,
     /// True once the application has called `Client::next`.
-    has_polled: bool,
+    pub(super) has_polled: bool,
 }
 
 /// The events that a listener receives.
