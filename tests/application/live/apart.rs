@@ -160,6 +160,7 @@ impl Scene<'_> {
             async { while !said.next().await.is_ok_and(|said| said.data == "ephemeral") {} };
         soon("an ephemeral call", heard).await;
         soon("a subscription", self.client.subscribe("/room/new")).await.unwrap();
+        assert!(soon("a misspelt name", self.client.subscribe("/rom/1")).await.is_err());
         soon("a load", self.client.shared_state::<u32>("/room/state")).await.unwrap();
     }
 
