@@ -421,14 +421,8 @@ impl Replica {
         self.sessions.get(&session).map(|known| &known.inbox)
     }
 
-    /// See [`Inbox::begin`].
-    pub(super) fn begin_push(
-        &mut self,
-        session: SessionId,
-        runner: Runner,
-        is_in_queue: impl Fn(&OpenPush) -> bool,
-    ) -> Option<&OpenPush> {
-        self.known_mut(session)?.inbox.begin(runner, is_in_queue)
+    pub(super) fn inbox_mut(&mut self, session: SessionId) -> Option<&mut Inbox> {
+        Some(&mut self.known_mut(session)?.inbox)
     }
 
     /// Records that this node stops working for a session. The next owner must follow all that it has done so far.

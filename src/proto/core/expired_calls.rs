@@ -39,10 +39,8 @@ impl Core {
 
     /// Returns whether a lost node may have begun an open call.
     pub fn is_inherited(&self, session: SessionId, key: &PushKey) -> bool {
-        self.replica.open_push(session, key).is_some_and(|push| {
-            let mut owners = push.former_owners.iter().chain([&push.id.origin]);
-            owners.any(|&node| self.peers.liveness.is_lost(node))
-        })
+        let push = self.replica.open_push(session, key);
+        push.is_some_and(|push| push.possible_runners.is_any_lost(&self.peers.liveness))
     }
 
     fn may_be_running(&self, session: SessionId, push: &OpenPush) -> bool {

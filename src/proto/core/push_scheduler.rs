@@ -75,7 +75,7 @@ impl Core {
         let is_in_queue =
             |push: &OpenPush| self.scheduling.topics.queue_of(&push.key, &push.message) == queue;
         let OpenPush { key, id, message, .. } =
-            self.replica.begin_push(session, runner, is_in_queue)?.clone();
+            self.replica.inbox_mut(session)?.begin(runner, is_in_queue)?.clone();
         // Peers must apply the push before its effects, or they could not record those effects.
         if !self.replica.is_retired(id.origin) {
             self.follow_journal(id.origin, id.seq.next(), now);
@@ -268,6 +268,13 @@ impl Core {
         }
         if fence.handed_over_by().is_some() {
             self.attachments.note_parting(session, Parting::Whole);
+        }
+        let running = self.waits.get(session).map(|wait| wait.running.clone()).unwrap_or_default();
+        if let Some(inbox) = self.replica.inbox_mut(session) {
+            let peers = &self.peers;
+            inbox.note_runs(&running, |node| {
+                peers.liveness.is_live(node) && peers.get(node).is_some_and(|peer| peer.linked)
+            });
         }
         let mut dependencies = fence.awaited.clone();
         dependencies.meet(self.replica.applied()); // Keeps only what this node has applied.

@@ -43,7 +43,7 @@ use super::{
     outcomes::KeptAnswer,
     queues,
     repeats::{EarlierEvent, EarlierEvents, EventKind},
-    runner::{Runner, Running},
+    runner::{PossibleRunners, Runner, Running},
 };
 use crate::{
     id::{Answer, Cause, MessageId, NodeId, PushKey, Seq},
@@ -96,8 +96,7 @@ pub struct OpenPush {
     pub(crate) events: EarlierEvents,
     /// This node's run of the push, if this node has begun one.
     pub(crate) runner: Option<Runner>,
-    /// The nodes that have lost the session while this push was open. Each may have begun it.
-    pub(crate) former_owners: Vec<NodeId>,
+    pub(crate) possible_runners: PossibleRunners,
 }
 
 impl OpenPush {
@@ -111,7 +110,7 @@ impl OpenPush {
             effects: BTreeMap::new(),
             events: EarlierEvents::default(),
             runner: None,
-            former_owners: Vec::new(),
+            possible_runners: PossibleRunners::new(id.origin),
         }
     }
 
@@ -252,8 +251,22 @@ impl Inbox {
 
     /// Records that a node has owned the session, and so may have begun its open pushes.
     pub(in crate::proto) fn note_former_owner(&mut self, node: NodeId) {
-        for push in self.open.iter_mut().filter(|push| !push.former_owners.contains(&node)) {
-            push.former_owners.push(node);
+        for push in &mut self.open {
+            push.possible_runners.insert(node);
+        }
+    }
+
+    /// Records that the peers that have answered run no other pushes than these.
+    pub(in crate::proto) fn note_runs(
+        &mut self,
+        running: &Running,
+        has_answered: impl Fn(NodeId) -> bool,
+    ) {
+        for push in &mut self.open {
+            push.possible_runners.retain(|node| !has_answered(node));
+            for (_, runner) in running.0.iter().filter(|(key, _)| *key == push.key) {
+                push.possible_runners.insert(runner.0.origin);
+            }
         }
     }
 

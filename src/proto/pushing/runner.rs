@@ -16,7 +16,7 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{MessageId, PushKey},
+    id::{MessageId, NodeId, PushKey},
     proto::{Inbox, membership::liveness::Liveness},
 };
 
@@ -60,5 +60,34 @@ impl Running {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+}
+
+/// The former owners of a session that may have begun one of its pushes. The beginning of a run is not journaled.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct PossibleRunners {
+    /// The node that has accepted the push. It is kept apart, so that most pushes allocate nothing.
+    first: Option<NodeId>,
+    later: Vec<NodeId>,
+}
+
+impl PossibleRunners {
+    pub(super) fn new(first: NodeId) -> Self {
+        Self { first: Some(first), later: Vec::new() }
+    }
+
+    pub(super) fn insert(&mut self, node: NodeId) {
+        if self.first != Some(node) && !self.later.contains(&node) {
+            self.later.push(node);
+        }
+    }
+
+    pub(super) fn retain(&mut self, keeps: impl Fn(NodeId) -> bool) {
+        self.first.take_if(|node| !keeps(*node));
+        self.later.retain(|&node| keeps(node));
+    }
+
+    pub(crate) fn is_any_lost(&self, liveness: &Liveness) -> bool {
+        self.first.iter().chain(&self.later).any(|&node| liveness.is_lost(node))
     }
 }

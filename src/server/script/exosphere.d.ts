@@ -81,7 +81,7 @@ type AnswerOf<Call> = Call extends (...data: any) => infer Answer ? VoidAsNull<A
 type VoidAsNull<Value> = Value extends void ? null : Value;
 
 export interface CallOptions {
-  /** After so many ms, the call rejects with a `TimeoutError`, also while the client is offline. It does not begin later. */
+  /** After so many ms, the call rejects with a `TimeoutError`, also while the client is offline. It does not begin later, unless its node fails. */
   timeout?: number;
   /** Rejects the call with the signal's `reason`, and withdraws it unless it has begun. A running handler goes on. */
   signal?: AbortSignal;

@@ -167,18 +167,22 @@ fn a_withdrawal_ends_a_waiting_call_and_reaches_the_node_of_a_running_one() {
 }
 
 #[test]
-fn a_call_is_inherited_only_if_a_lost_node_may_have_had_its_session() {
-    for was_there in [false, true] {
+fn a_call_is_inherited_only_if_a_lost_node_may_have_begun_it() {
+    for (last_owner, lost, expected) in
+        [(2, 3, [false, false]), (2, 2, [true, true]), (1, 2, [true, false])]
+    {
         let mut story = Story::new();
-        let key = story.call(0);
-        story.nodes.settle();
-        for id in [if was_there { 2 } else { 3 }, 1] {
+        let keys = [(); 2].map(|()| story.call(0));
+        for id in [2, last_owner] {
+            story.nodes.settle();
             story.move_to(id);
             story.nodes.settle();
+            story.begin();
         }
-        assert!(!story.nodes.get(2).is_inherited(session(), &key));
-        story.nodes.kill(2);
-        assert_eq!(story.nodes.get(1).is_inherited(session(), &key), was_there);
+        story.nodes.kill(lost);
+        story.nodes.attach(1);
+        story.nodes.settle();
+        assert_eq!(keys.map(|key| story.nodes.get(1).is_inherited(session(), &key)), expected);
     }
 }
 
