@@ -26,6 +26,9 @@ use crate::{
     id::{Principal, SessionId},
 };
 
+/// How many subscriptions and pages a channel allows in the period of its rate, however few calls it allows.
+const MIN_READS: u64 = 60;
+
 /// The rate limits of the clients of some paths: see [`Builder::rate_limit`](crate::Builder::rate_limit).
 ///
 /// The defaults lie above what real clients do. They bound a flood, and are no protection for a small application.
@@ -178,6 +181,8 @@ impl BucketOwner {
 enum Rule {
     /// Those of the kind of channel with this index.
     Channel(usize),
+    /// The same for subscriptions and pages, which a slow mode must leave room for.
+    ChannelReads(usize),
     /// Those of the pattern with this index.
     Pattern(usize),
     Default,
@@ -262,7 +267,11 @@ impl RateLimiter {
     ) -> BucketOwner {
         let has_rule = self.rule_of(topic) != Rule::Default;
         let client = ClientIdentity::Reader(session);
-        self.bucket_owner_for(if has_rule { topic } else { path }, client, client)
+        let buckets = self.bucket_owner_for(if has_rule { topic } else { path }, client, client);
+        match buckets.rule {
+            Rule::Channel(index) => BucketOwner { rule: Rule::ChannelReads(index), ..buckets },
+            _ => buckets,
+        }
     }
 
     /// Refuses a client that would have to [wait](Self::wait).
@@ -391,6 +400,11 @@ impl RateLimiter {
     fn rates_of(&self, rule: Rule) -> Option<Rates> {
         match rule {
             Rule::Channel(index) => self.channels.get(index)?.rates,
+            Rule::ChannelReads(index) => {
+                let rates = self.channels.get(index)?.rates?;
+                let count = rates.messages.count.max(MIN_READS);
+                Some(rates.messages(Rate { count, ..rates.messages }))
+            }
             Rule::Pattern(index) => self.rules.get(index).map(|(_, rates)| *rates),
             Rule::Default => None,
         }

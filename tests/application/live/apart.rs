@@ -66,6 +66,7 @@ fn app(db: &Arc<Database>) -> App<Arc<Database>> {
     App::with_state(Arc::clone(db))
         .channel("/room/{id}", room(Channel::new(anyone)).rate(Rate::per_second(10_000)))
         .channel("/guarded/{id}", room(Channel::new(guard)))
+        .channel("/strict/{id}", room(Channel::new(guard)).rate(Rate::per_minute(1)))
         .channel("/limited/{id}", room(Channel::new(anyone)).rate(Rate::per_minute(1)))
 }
 
@@ -293,6 +294,19 @@ fn an_exhausted_rate_delays_no_other_room_and_its_expired_call_never_runs() {
         assert_eq!(late, Err(CallError::TimedOut { within }));
         first.call::<()>("note", 4).await.unwrap();
         assert_eq!(scene.notes(), [1, 3, 4]);
+    });
+}
+
+#[test]
+fn a_slow_mode_does_not_delay_the_next_try_of_a_subscription() {
+    on_both_transports(async |scene| {
+        scene.db.is_down.store(true, SeqCst);
+        let (room, ()) =
+            join!(soon("the subscription", scene.client.subscribe("/strict/1")), async {
+                sleep(SECOND / 10).await;
+                scene.db.is_down.store(false, SeqCst);
+            });
+        room.unwrap();
     });
 }
 
