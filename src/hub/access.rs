@@ -104,7 +104,7 @@ impl Hub {
             let record = state.core.replica().session(session);
             let is_connected = record.is_some_and(|record| record.presence == Presence::Attached);
             let mut dropped = state.core.acknowledged_pushes(session);
-            dropped.retain(|push| push.runner.is_none());
+            dropped.retain(|push| Some(&push.key) != closing_push);
             let refusal = close.to_refusal();
             // A question, which is a push whose client waits for an answer, fails with its session.
             for push in dropped.iter().filter(|push| !push.key.is_question()) {

@@ -66,7 +66,14 @@ impl Core {
         let unstored = attachment.map(|key| self.pushes.unstored_keys(key)).unwrap_or_default();
         let open = self.replica.inbox(session).into_iter().flat_map(Inbox::open);
         let for_handler = open.filter(|push| !push.is_request() && push.key.answered().is_none());
-        for_handler.filter(|push| !unstored.contains(&&push.key)).cloned().collect()
+        // The running call of a channel goes on, whatever another handler does to the session.
+        let goes_on = |push: &crate::proto::OpenPush| {
+            push.runner.is_some() && self.queue_of(push) != crate::proto::PushQueue::Session
+        };
+        for_handler
+            .filter(|push| !unstored.contains(&&push.key) && !goes_on(push))
+            .cloned()
+            .collect()
     }
 
     /// Acknowledges the pushes that a handler has got, without waiting for their copies. The client would otherwise send
