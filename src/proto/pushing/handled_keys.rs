@@ -173,7 +173,7 @@ mod tests {
         let keys =
             HandledKeys::new([(7, 2..6)].into_iter(), CallKeys::default(), names.iter(), &open);
         let handled: Vec<_> = (1..7).filter(|&number| keys.has(&counted(number))).collect();
-        assert_eq!(handled, [2, 3]);
+        assert_eq!(handled, [2, 3, 5]);
         assert!(keys.has(&named("done")));
         assert!(!keys.has(&named("open")));
     }
