@@ -52,7 +52,7 @@ const PING: Bytes = Bytes::from_static(b"client");
 /// How long the client waits before it checks earlier credentials again, and how often it checks them. Behind a
 /// balancer, a node may not know the session yet.
 const CHECK_AGAIN_AFTER: Duration = Duration::from_millis(250);
-const CHECKS: usize = 4;
+const CHECKS: u32 = 4;
 
 /// The pauses before the client fetches a new credential again, after that has failed.
 const FETCH_BACKOFF: Backoff = Backoff::from_millis(250, 5_000);
@@ -294,21 +294,21 @@ impl ClientTask {
     }
 
     /// Returns whether `credentials` belong to the session's user. Sends an empty post, which a node accepts only from
-    /// that user, and tries up to `CHECKS` times.
+    /// that user, up to `CHECKS` times. No post waits for another: a frozen node could hold it until the credentials
+    /// have expired.
     async fn may_use_session(&self, address: &Address, credentials: HeaderMap) -> bool {
-        let endpoint = self.endpoint(address, credentials);
-        let mut requests = Requests::new(&self.shared, &endpoint, Purpose::Check);
+        let endpoint = &self.endpoint(address, credentials);
         let within = self.shared.read(|machine| machine.nodes.limit());
-        for _ in 0..CHECKS {
+        let check = |number: u32| async move {
+            sleep(CHECK_AGAIN_AFTER * number).await;
+            let mut requests = Requests::new(&self.shared, endpoint, Purpose::Check);
             let session = self.shared.read(ClientMachine::session_to_continue);
             let protocol_headers = [(TRACKING_ID, session.map(|session| session.to_string()))];
             let answer = requests.send(&protocol_headers, Some(Bytes::new()), within).await;
-            if answer.is_ok_and(|answer| answer.status.is_success()) {
-                return true;
-            }
-            sleep(CHECK_AGAIN_AFTER).await;
-        }
-        false
+            answer.is_ok_and(|answer| answer.status.is_success())
+        };
+        let checks: FuturesUnordered<_> = (0..CHECKS).map(check).collect();
+        checks.any(std::future::ready).await
     }
 
     fn endpoint(&self, address: &Address, credentials: HeaderMap) -> Endpoint {
