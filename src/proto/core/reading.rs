@@ -267,8 +267,9 @@ impl Core {
         positions: Vec<(TopicKey, Position)>,
     ) {
         for (topic, position) in positions {
-            let has_moved = self.replica.acknowledge(session, topic, &position);
-            if has_moved {
+            let is_used =
+                self.replica.topics().try_get(topic).is_some_and(|open| !open.log.is_unused());
+            if is_used && self.replica.acknowledge(session, topic, &position) {
                 self.watches.handle_session(session, &mut self.replica);
                 self.schedule_session_report(session, topic);
             }

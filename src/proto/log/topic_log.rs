@@ -509,6 +509,12 @@ impl TopicLog {
         self.entries.is_empty()
     }
 
+    /// Returns whether there has never been a message. Read positions then say nothing, and need no reports.
+    /// That matters for the path of an `App`, of which every session is a member.
+    pub(in crate::proto) fn is_unused(&self) -> bool {
+        self.is_empty() && self.gone.is_nothing()
+    }
+
     /// Adds `age_of` to the age of each message that was stored at or before `until`.
     pub(in crate::proto) fn add_ages(
         &mut self,

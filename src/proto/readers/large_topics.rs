@@ -51,7 +51,8 @@ impl LargeTopics {
         index.set(session, position).is_some_and(|old| Some(&old) != position)
     }
 
-    /// Returns a report on how far this node's sessions have read `topic`, if it has any there.
+    /// Returns a report on how far this node's sessions have read `topic`, if it has any there, and the topic has
+    /// ever had a message.
     ///
     /// A topic with up to `at_once` members is scanned. A larger one gets an index, so that later reports need no scan.
     pub(crate) fn report_on(
@@ -60,7 +61,7 @@ impl LargeTopics {
         replica: &Replica,
         at_once: usize,
     ) -> Option<Report> {
-        let topic = replica.topics().try_get(key)?;
+        let topic = replica.topics().try_get(key).filter(|topic| !topic.log.is_unused())?;
         let own = topic.members.iter().filter_map(|(&id, member)| {
             let session = replica.session(id)?;
             (session.claim.node == replica.origins().own()).then_some((id, &member.acknowledged))

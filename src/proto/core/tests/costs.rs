@@ -51,6 +51,28 @@ fn frames_and_bytes_of_a_message_grow_linearly_with_the_nodes() {
     }
 }
 
+#[test]
+fn a_topic_without_messages_causes_no_reports() {
+    let frames_with = |quiet_topics: usize| {
+        let mut nodes = Nodes::new(1..=2);
+        let (key, now) = (nodes.attach(2), nodes.now);
+        let quiet =
+            (0..quiet_topics).map(|number| TopicName::parse(&format!("/quiet/{number}")).unwrap());
+        for topic in quiet.chain([topic()]) {
+            nodes.get(2).join(session(), &topic, now).unwrap();
+        }
+        nodes.pass(Duration::from_secs(2), Duration::from_millis(100));
+        nodes.sent = [0; 2];
+        for _ in 0..10 {
+            nodes.publish(1);
+            assert_eq!(nodes.receive(2, key), 1);
+            nodes.pass(Duration::from_millis(100), Duration::from_millis(100));
+        }
+        nodes.sent[0]
+    };
+    assert_eq!(frames_with(5), frames_with(0));
+}
+
 /// Returns three nodes that keep 30 messages, and only the last operations of their journals.
 fn old_cluster() -> Nodes {
     let mut limits = CoreLimits { at_once: 8.try_into().unwrap(), ..CoreLimits::default() };
