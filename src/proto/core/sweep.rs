@@ -23,6 +23,9 @@ use crate::{
 /// sessions. It is longer than it takes to detect a death.
 const MISSED_CLOSE_WINDOW: Duration = Duration::from_secs(5);
 
+/// What closing a topic costs, as steps of a slice. It changes several maps by name.
+const STEPS_TO_CLOSE_TOPIC: usize = 8;
+
 impl Core {
     /// Schedules the next sweep, the periodic cleanup that trims the logs. It comes soon if anything depends on it:
     /// slow clients must be closed, the logs exceed their memory, or this node has a store, waits for its peers or has
@@ -188,6 +191,9 @@ impl Core {
             self.end_departed_memberships(key, now);
             steps += 1 + self.trim_log(key, stable, now);
             self.finish_topic_check(key, now);
+            if self.replica.topics().try_get(key).is_none() {
+                steps += STEPS_TO_CLOSE_TOPIC;
+            }
         }
         false
     }
