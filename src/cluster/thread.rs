@@ -7,7 +7,7 @@
 use std::{io, sync::Arc, thread, time::Duration};
 
 use tokio::{
-    runtime::{self, Handle},
+    runtime::{self, Handle, RuntimeMetrics},
     sync::oneshot,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -44,9 +44,9 @@ impl PeerRuntime {
         let (started, starts) = oneshot::channel();
         let stop = CancellationToken::new();
         let stopped = stop.clone();
-        let tasks = hub.tasks().clone();
+        let (tasks, application) = (hub.tasks().clone(), Handle::current().metrics());
         // The tasks that chitchat spawns log to the subscriber of their thread.
-        let work = logging::guard_thread(move || run(&hub, &stopped, started));
+        let work = logging::guard_thread(move || run(&hub, &application, &stopped, started));
         let thread = thread::Builder::new().name("exosphere-peers".to_owned()).spawn(work)?;
         let ended = stop.clone().cancelled_owned();
         let join = OnDrop::new(move || {
@@ -64,7 +64,12 @@ impl PeerRuntime {
 }
 
 /// Runs the peer thread: builds its runtime, sends that through `started`, and drives it until the node ends.
-fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<PeerRuntime>>) {
+fn run(
+    hub: &Hub,
+    application: &RuntimeMetrics,
+    stop: &CancellationToken,
+    started: oneshot::Sender<io::Result<PeerRuntime>>,
+) {
     let _stopped = stop.clone().drop_guard();
     Tasks::reserve_this_thread();
     let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
@@ -74,7 +79,7 @@ fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<
     let quic = TaskTracker::new();
     let _ = started.send(Ok(PeerRuntime { handle: runtime.handle().clone(), quic: quic.clone() }));
     runtime.block_on(stop.run_until_cancelled(async {
-        hub.tasks().until_cancelled(pause_while_application_is_stuck(hub, stop)).await;
+        hub.tasks().until_cancelled(pause_while_application_is_stuck(hub, application, stop)).await;
         quic.close();
         quic.wait().await;
     }));
@@ -84,25 +89,39 @@ fn run(hub: &Hub, stop: &CancellationToken, started: oneshot::Sender<io::Result<
 /// Blocks this thread while the application's runtime is stuck. Such a node serves no client and runs no timer, so
 /// its peers must take over.
 ///
-/// The runtime counts as stuck once the counter of its load probe has stood still for `STUCK_AFTER_SECONDS`. Blocking
-/// this thread stops the node's heartbeats.
-async fn pause_while_application_is_stuck(hub: &Hub, stop: &CancellationToken) {
-    let mut last_probe_count = None;
+/// The runtime counts as stuck once it has made no [progress] for `STUCK_AFTER_SECONDS`. Blocking this thread stops the
+/// node's heartbeats.
+async fn pause_while_application_is_stuck(
+    hub: &Hub,
+    application: &RuntimeMetrics,
+    stop: &CancellationToken,
+) {
+    let mut last_progress = None;
     let mut seconds = 0;
     loop {
         // Ticks are counted, because the clock also advances while the whole process is stopped.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let probes = hub.load().probe_count();
-        seconds = if probes.is_some() && probes == last_probe_count { seconds + 1 } else { 0 };
-        last_probe_count = probes;
+        let current = progress(hub, application);
+        seconds = if current.is_some() && current == last_progress { seconds + 1 } else { 0 };
+        last_progress = current;
         if seconds == STUCK_AFTER_SECONDS {
             warn!(
                 seconds,
                 "the application's runtime runs no tasks, so other nodes take over until it does: look for a deadlock, or for blocking code in a handler"
             );
-            while hub.load().probe_count() == last_probe_count && !stop.is_cancelled() {
+            while progress(hub, application) == last_progress && !stop.is_cancelled() {
                 thread::sleep(Duration::from_millis(50));
             }
         }
     }
+}
+
+/// Returns a value that changes while the application's runtime runs tasks, or `None` if its load is not probed.
+///
+/// Probes alone would not do: in a crowd, one can wait behind the tasks of clients for longer than `STUCK_AFTER_SECONDS`.
+/// A worker adds to its busy time only between tasks, and only after dozens of them.
+fn progress(hub: &Hub, application: &RuntimeMetrics) -> Option<(u64, Duration)> {
+    let workers = 0..application.num_workers();
+    let busy_time = workers.map(|worker| application.worker_total_busy_duration(worker)).sum();
+    Some((hub.load().probe_count()?, busy_time))
 }

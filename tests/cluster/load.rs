@@ -52,6 +52,39 @@ async fn a_busy_runtime_is_no_death_and_a_stuck_one_is() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: outlasts the time after which a runtime counts as stuck"]
+#[expect(clippy::disallowed_methods, reason = "a test is not a node")]
+async fn a_runtime_with_a_long_queue_of_short_tasks_is_not_stuck() {
+    let place = Place::new("queued");
+    let (busy, observer) = (place.node().start().await.unwrap(), place.node());
+    let (joined, joins) = oneshot::channel();
+    let (finished, finishes) = oneshot::channel::<()>();
+    let fewest_members = thread::spawn(move || {
+        runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let node = observer.start().await.unwrap();
+            sees(&node, 2).await;
+            joined.send(()).unwrap();
+            let mut fewest = 2;
+            while finishes.is_empty() {
+                fewest = fewest.min(node.members().current().members().len());
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            fewest
+        })
+    });
+    joins.await.unwrap();
+    sees(&busy, 2).await;
+
+    let mut crowd = tokio::task::JoinSet::new();
+    for _ in 0..3_000 {
+        crowd.spawn(async { thread::sleep(Duration::from_millis(5)) });
+    }
+    crowd.join_all().await;
+    finished.send(()).unwrap();
+    assert_eq!(fewest_members.join().unwrap(), 2);
+}
+
+#[tokio::test]
 async fn a_node_ends_with_its_runtime() {
     let place = Place::new("dropped");
     let node = place.node().start().await.unwrap();
