@@ -81,10 +81,17 @@ const CREDENTIAL_SUFFIXES: [&str; 8] =
 
 /// Headers and parameters that most clients send, and that hold no credentials. Checking their words would
 /// take a large part of the time for a new connection.
-const USUAL_NAMES: [&str; 20] = [
+const USUAL_NAMES: [&str; 27] = [
     "X-Atmosphere-Framework",
     "X-Atmosphere-TrackMessageSize",
     "X-Atmosphere-Transport",
+    "X-Exosphere-Closes",
+    "X-Exosphere-Cluster",
+    "X-Exosphere-Parts",
+    "X-Exosphere-Patient",
+    "X-Exosphere-Position",
+    "X-Exosphere-Postman",
+    "X-Heartbeat-Server",
     "X-atmo-protocol",
     "accept",
     "accept-encoding",
