@@ -4,6 +4,7 @@
 //! again. Of a long list, the client has only a *window*: the newest rows.
 
 mod follower;
+mod lateness;
 mod loading;
 mod named;
 mod version_reuse;

@@ -1,5 +1,5 @@
 //! [`Follower`]: applies the changes of a state in the order of their versions, and decides when to load it again.
-//! The script's `copy.js` has the same rules, but waits longer for its own changes once they have been late.
+//! The script's `copy.js` has the same rules.
 //!
 //! A change or a load may contain one of the client's own changes, which is shown already. Only the handler's answer
 //! says so. So whatever arrives waits briefly for the answers to the changes that were made before.
@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{version_reuse::VersionReuseDetector, window::Window};
+use super::{lateness::Lateness, version_reuse::VersionReuseDetector, window::Window};
 use crate::{
     message::Refusal,
     proto::wire::rows::{Rows, WINDOW_ROWS},
@@ -48,9 +48,10 @@ pub(super) struct Follower<S, C> {
     pending_changes: BTreeMap<u64, C>,
     /// The highest version of which the client has heard.
     highest_version: u64,
-    /// The client's own changes by their numbers, with the versions that the handler has answered.
-    own_changes: BTreeMap<u64, (C, Option<u64>)>,
+    /// The client's own changes by their numbers.
+    own_changes: BTreeMap<u64, OwnChange<C>>,
     own_change_count: u64,
+    lateness: Lateness,
     load: Load,
     /// Why the running load keeps failing.
     load_error: Option<Refusal>,
@@ -58,6 +59,15 @@ pub(super) struct Follower<S, C> {
     staleness: Staleness,
     /// How long this client waits for a missing change.
     missing_change_timeout: Duration,
+}
+
+/// A change of this client that the confirmed state lacks.
+struct OwnChange<C> {
+    change: C,
+    /// The version that the handler has answered.
+    version: Option<u64>,
+    /// Until then, that version does not count as missing.
+    expected_by: Option<Instant>,
 }
 
 /// What a follower receives: a change, the result of a load, or a reason to load again.
@@ -148,6 +158,7 @@ impl<S: Clone, C> Follower<S, C> {
             highest_version: version,
             own_changes: BTreeMap::new(),
             own_change_count: 0,
+            lateness: Lateness::default(),
             load: Load::NotNeeded,
             load_error: None,
             staleness: Staleness::None,
@@ -167,7 +178,8 @@ impl<S: Clone, C> Follower<S, C> {
     /// Adds a change of this client to the shown state, and returns its number.
     pub(super) fn add_own_change(&mut self, change: C) -> u64 {
         self.own_change_count += 1;
-        self.own_changes.insert(self.own_change_count, (change, None));
+        let own = OwnChange { change, version: None, expected_by: None };
+        self.own_changes.insert(self.own_change_count, own);
         self.own_change_count
     }
 
@@ -175,9 +187,9 @@ impl<S: Clone, C> Follower<S, C> {
     /// optimistically until the state reaches that version. With `None`, it has failed, and is taken back at once.
     pub(super) fn handle_answer(&mut self, number: u64, version: Option<u64>, now: Instant) {
         let version = version.unwrap_or(0); // Every state has reached version 0, so the change is dropped below.
-        if let Some((_, answered @ None)) = self.own_changes.get_mut(&number) {
-            *answered = Some(version);
-            self.highest_version = self.highest_version.max(version);
+        if let Some(own) = self.own_changes.get_mut(&number).filter(|own| own.version.is_none()) {
+            own.version = Some(version);
+            own.expected_by = Some(self.lateness.expected_by(now));
         }
         self.handle_timeout(now);
     }
@@ -210,10 +222,15 @@ impl<S: Clone, C> Follower<S, C> {
     /// reset, it waits only a tenth of that.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
         let before = self.version;
+        for own in self.own_changes.values_mut() {
+            if own.expected_by.take_if(|at| *at <= now).is_some() {
+                self.highest_version = self.highest_version.max(own.version.unwrap_or(0));
+            }
+        }
         let first_unanswered = self
             .own_changes
             .iter()
-            .find(|(_, (_, version))| version.is_none())
+            .find(|(_, own)| own.version.is_none())
             .map_or(u64::MAX, |(number, _)| *number);
         while let Some((received, ..)) = self.queue.pop_front_if(|(_, at, own_change_count)| {
             *own_change_count < first_unanswered || *at <= now
@@ -221,8 +238,11 @@ impl<S: Clone, C> Follower<S, C> {
             self.accept(received);
             self.apply_pending_changes();
         }
-        self.own_changes.retain(|_, (_, version)| {
-            version.is_none_or(|version| self.version < version && version <= self.highest_version)
+        self.own_changes.retain(|_, own| {
+            own.version.is_none_or(|version| {
+                let may_come = own.expected_by.is_some() || version <= self.highest_version;
+                self.version < version && may_come
+            })
         });
         self.older_rows_wanted = self.older_rows_wanted.min(self.window.room(&self.confirmed));
         let after_reset = now + self.missing_change_timeout / 10;
@@ -250,6 +270,8 @@ impl<S: Clone, C> Follower<S, C> {
         let start = self.window.start;
         let first = start.unwrap_or(i64::MIN);
         let request = if self.is_stale() {
+            let only_lacks_changes = self.staleness == Staleness::None;
+            self.lateness.handle_load(only_lacks_changes.then_some(self.highest_version));
             let known = Some(self.version).filter(|_| self.staleness != Staleness::Reset);
             Request { known, rows: Rows { first, ..Rows::newest(WINDOW_ROWS) } }
         } else {
@@ -273,7 +295,8 @@ impl<S: Clone, C> Follower<S, C> {
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         let load = if let Load::Due(at) = self.load { Some(at) } else { None };
-        self.queue.front().map(|(_, at, _)| *at).into_iter().chain(load).min()
+        let queued = self.queue.front().map(|(_, at, _)| *at);
+        self.own_changes.values().filter_map(|own| own.expected_by).chain(queued).chain(load).min()
     }
 
     pub(super) const fn load_error(&self) -> Option<&Refusal> {
@@ -283,8 +306,8 @@ impl<S: Clone, C> Follower<S, C> {
     /// Returns the confirmed state with the client's own changes.
     pub(super) fn shown(&self) -> S {
         let mut state = self.confirmed.clone();
-        for (change, _) in self.own_changes.values() {
-            (self.apply)(&mut state, change, true);
+        for own in self.own_changes.values() {
+            (self.apply)(&mut state, &own.change, true);
         }
         state
     }
@@ -297,8 +320,10 @@ impl<S: Clone, C> Follower<S, C> {
     /// Returns whether an answered change of this client, or an older page, waits for changes from the connection. That
     /// wait ends when a load begins.
     pub(super) fn awaits_changes(&self) -> bool {
-        let has_answered_change = self.own_changes.values().any(|(_, version)| version.is_some());
-        matches!(self.load, Load::Due(_)) && (has_answered_change || self.pending_page.is_some())
+        let has_answered_change = self.own_changes.values().any(|own| own.version.is_some());
+        let awaits_missing_change = matches!(self.load, Load::Due(_))
+            && (has_answered_change || self.pending_page.is_some());
+        awaits_missing_change || self.own_changes.values().any(|own| own.expected_by.is_some())
     }
 
     /// Returns a value that changes whenever the shown state may have.
@@ -337,6 +362,7 @@ impl<S: Clone, C> Follower<S, C> {
                 }
             }
             (ReceivedChange::Change(version, Some((change, hash))), _) => {
+                self.lateness.handle_change(version);
                 self.highest_version = self.highest_version.max(version);
                 if self.version_reuse.is_reused(version, hash, self.version) {
                     self.reset();
@@ -510,6 +536,29 @@ mod tests {
         assert_eq!((&*text.shown(), text.version), ("ab", 1));
         text.handle_received(change(2, 'b'), now);
         assert_eq!((&*text.shown(), text.version, text.poll_timeout()), ("ab", 2, None));
+    }
+
+    #[test]
+    fn once_a_change_has_been_late_an_answer_causes_no_load_for_ten_seconds() {
+        let (mut text, began) = text();
+        let after = |seconds| began + Duration::from_secs(seconds);
+        let first = text.add_own_change('a');
+        text.handle_answer(first, Some(1), began);
+        assert!(text.poll_load(after(1)).is_some());
+        text.handle_received(loaded(1, Some("a")), after(1));
+        text.handle_received(change(1, 'a'), after(3));
+
+        let second = text.add_own_change('b');
+        text.handle_answer(second, Some(2), after(3));
+        assert!(text.poll_load(after(6)).is_none() && text.awaits_changes());
+        text.handle_received(change(2, 'b'), after(6));
+        assert_eq!((&*text.shown(), text.version, text.poll_timeout()), ("ab", 2, None));
+
+        let never_emitted = text.add_own_change('c');
+        text.handle_answer(never_emitted, Some(3), after(6));
+        assert_eq!(text.poll_timeout(), Some(after(16)));
+        text.handle_timeout(after(16));
+        assert!(text.poll_load(after(17)).is_some());
     }
 
     #[test]

@@ -1,5 +1,5 @@
 // One user's copy of a shared state: applies its changes in the order of their versions, and decides what to load when.
-// `client/state/follower.rs` has the same rules, except for `LATE_CHANGE_MS`: its callers wait until their changes are confirmed.
+// `client/state/follower.rs` has the same rules.
 //
 // A change or a load may contain one of the page's own changes, which is shown already. Only the handler's answer says
 // so. So whatever arrives waits briefly for the answers to the changes that were made before.
