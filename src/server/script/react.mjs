@@ -312,7 +312,9 @@ class Reading {
     // The hook's own listener would skip what it has had, although `keep` may have dropped that.
     const pager = scope.client.subscribe(topic, /** @type {object} */ ({ lasts: true, onError() {} }));
     try {
-      let known = this.#start === undefined ? this.view.messages.length : 0;
+      // The history lacks the notices of a state's version, which are among the messages.
+      const shown = this.view.events.length > 0 ? this.view.events : this.view.messages;
+      let known = this.#start === undefined ? shown.length : 0;
       for (let missing = count; missing > 0;) {
         const page = await pager.history({ limit: Math.min(PAGE_LIMIT, known + missing), before: this.#start });
         if (!this.isCurrent || hasEnded(scope)) return;
