@@ -275,7 +275,9 @@ fn a_new_link_gets_the_progress_reports_of_all_topics_in_batches() {
     let mut now = nodes.now;
     let core = nodes.get(1);
     for number in 0..39 {
-        core.join(session(), &TopicName::parse(&format!("/{number}")).unwrap(), now).unwrap();
+        let topic = TopicName::parse(&format!("/{number}")).unwrap();
+        core.join(session(), &topic, now).unwrap();
+        core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();
     }
     let new = NodeId::from_bits(4);
     core.handle_link_up(new, Position::new(), now);

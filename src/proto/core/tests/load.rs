@@ -186,6 +186,13 @@ fn a_retirement_does_not_search_all_histories_at_once() {
 #[test]
 fn a_recall_reports_on_the_topics_in_batches() {
     let mut crowd = Crowd::new(600, 4);
+    for (node, _, room) in crowd.clients.clone().into_iter().step_by(6) {
+        crowd.call(node, |core, now| {
+            core.publish(&room, Recipients::Everyone, "m".into(), now).unwrap()
+        });
+    }
+    crowd.nodes.settle();
+    assert_eq!(crowd.read(), 600);
     let nodes = &mut crowd.nodes;
     nodes.start(4);
     nodes.publish(4);

@@ -41,6 +41,7 @@ fn a_report_covers_a_session_that_joined_on_a_retired_node() {
     let now = nodes.now;
     nodes.get(2).join(session(), &topic(), now).unwrap();
     nodes.settle();
+    nodes.publish(1);
     nodes.kill(2);
     let Core { id, replica, large, .. } = nodes.get(1);
     assert!(replica.forget(NodeId::from_bits(2)));
@@ -60,6 +61,7 @@ fn a_session_that_moves_leaves_the_index_of_a_large_topic() {
     let claim = nodes.get(2).poll_transmit(one, Lane::Journal, usize::MAX, now);
     let core = nodes.get(1);
     core.join(session(), &topic(), now).unwrap();
+    core.publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
     let open = core.replica.topics().find(&topic()).unwrap();
     let at_once = 0; // Every topic with a member is large.
     assert!(core.large.report_on(open, &core.replica, at_once).is_some());
