@@ -26,7 +26,7 @@ const MAX_UNSTORED: usize = 1_024;
 pub enum Push {
     /// The push is accepted, now or before. [`Core::read`] will return a [`StoredPush`](crate::proto::StoredPush).
     Accepted,
-    /// The push cannot be accepted yet: too many are open, or the session is being taken over.
+    /// The push cannot be accepted yet: too many are open, the session is being taken over, or the attachment has ended.
     /// The attachment is [woken](super::Outputs::wakes) when the client may try again.
     Later,
     /// The push is refused, and always will be.
@@ -60,10 +60,7 @@ impl Core {
         now: Instant,
     ) -> Push {
         let Some(session) = self.session_of(attachment) else {
-            // A failed node has no attachments left. The client may retry, as another node will accept the
-            // push.
-            let later = self.leaving.then_some(Push::Later);
-            return later.unwrap_or(Push::Refused(Refused::NoSession));
+            return Push::Later; // The connection is about to close. Its client sends the push again on the next one.
         };
         if let Err(refused) = check_message(message, &Recipients::Everyone) {
             return Push::Refused(refused);

@@ -499,3 +499,15 @@ fn operations_take_effect_if_their_live_origin_also_lacks_the_dependency() {
     assert_eq!(nodes.get(3).replica().applied().get(two), end);
     assert!(nodes.get(3).replica().inbox(session()).unwrap().is_idle());
 }
+
+/// Goal: a call that crosses the node's request to reconnect is not refused, so that its client sends it again.
+#[test]
+fn a_push_on_a_connection_that_has_just_ended_waits_for_the_next_one() {
+    let mut nodes = Nodes::new([1]);
+    let (ended, now) = (nodes.attach(1), nodes.now);
+    nodes.get(1).ask_to_reconnect(ended, now);
+    assert_eq!(nodes.push(1, ended, 1), Push::Later);
+
+    let next = nodes.attach(1);
+    assert_eq!((nodes.push(1, next, 1), nodes.begun(1)), (Push::Accepted, vec![key(1)]));
+}
