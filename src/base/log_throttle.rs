@@ -2,6 +2,7 @@
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
+    mem::{replace, take},
     time::{Duration, Instant},
 };
 
@@ -49,12 +50,7 @@ impl LogThrottle {
             return None;
         }
         self.last_logged_at = Some(now);
-        Some(self.take_unlogged())
-    }
-
-    /// Returns how many events no line has reported, for an extra line. Does not restart the interval.
-    pub(crate) fn take_unlogged(&mut self) -> u64 {
-        self.total - std::mem::replace(&mut self.logged_total, self.total)
+        Some(total - replace(&mut self.logged_total, total))
     }
 
     /// Returns how many events there were in all.
@@ -87,10 +83,12 @@ struct NamedCause {
     cause: u64,
     user: u64,
     at: Instant,
+    /// How often the cause has occurred since its last line.
+    unlogged: u64,
 }
 
 impl CauseThrottle {
-    /// Counts an event. If a line is due, returns how many events there were since the last one, of any cause.
+    /// Counts an event. If a line is due, returns how often this cause has occurred since its last line.
     pub(crate) fn count(
         &mut self,
         cause: impl Hash,
@@ -99,19 +97,21 @@ impl CauseThrottle {
         now: Instant,
     ) -> Option<u64> {
         let hasher = BuildHasherDefault::<DefaultHasher>::default();
-        let new =
-            NamedCause { cause: hasher.hash_one(cause), user: hasher.hash_one(user), at: now };
-        self.named.retain(|named| now < named.at + NAMED_FOR);
-        let due = self.throttle.count(interval, now);
-        if self.named.len() == MAX_NAMED
-            || self.named.iter().any(|named| named.cause == new.cause)
-            || self.named.iter().filter(|named| named.user == new.user).count()
-                == MAX_NAMED_FOR_USER
-        {
-            return due;
+        let (cause, user) = (hasher.hash_one(cause), hasher.hash_one(user));
+        let is_due = self.throttle.count(interval, now).is_some();
+        let expired = self.named.extract_if(.., |named| named.at + NAMED_FOR <= now);
+        let earlier: u64 =
+            expired.filter(|named| named.cause == cause).map(|named| named.unlogged).sum();
+        if let Some(named) = self.named.iter_mut().find(|named| named.cause == cause) {
+            named.unlogged += 1;
+            return is_due.then(|| take(&mut named.unlogged));
         }
-        self.named.push(new);
-        due.or_else(|| Some(self.throttle.take_unlogged()))
+        let named_for_user = self.named.iter().filter(|named| named.user == user).count();
+        let has_room = self.named.len() < MAX_NAMED && named_for_user < MAX_NAMED_FOR_USER;
+        if has_room {
+            self.named.push(NamedCause { cause, user, at: now, unlogged: 0 });
+        }
+        (has_room || is_due).then_some(earlier + 1)
     }
 
     /// Returns how many events there were in all.
@@ -143,8 +143,16 @@ mod tests {
         let lines = [0, 1, 2, 10, 11]
             .map(|tenths| throttle.count(WARN_EVERY, start + WARN_EVERY * tenths / 10));
         assert_eq!(lines, [Some(1), None, None, Some(3), None]);
-        assert_eq!(throttle.take_unlogged(), 1);
-        assert_eq!(throttle.update_total(5, WARN_EVERY, start + WARN_EVERY * 9), None);
-        assert_eq!(throttle.update_total(9, WARN_EVERY, start + WARN_EVERY * 9), Some(4));
+        assert_eq!(throttle.update_total(4, WARN_EVERY, start + WARN_EVERY * 9), None);
+        assert_eq!(throttle.update_total(9, WARN_EVERY, start + WARN_EVERY * 9), Some(5));
+    }
+
+    #[test]
+    fn a_line_counts_only_its_own_cause() {
+        let (limiter, start) = (CauseLimiter::default(), clock::now());
+        let loud = [0; 5].map(|_| limiter.count("full", Some("loud"), start));
+        assert_eq!(loud, [Some(1), None, None, None, None]);
+        assert_eq!(limiter.count("gone", Some("quiet"), start), Some(1));
+        assert_eq!(limiter.count("full", Some("loud"), start + WARN_EVERY), Some(5));
     }
 }

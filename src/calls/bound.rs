@@ -575,8 +575,8 @@ impl BoundHandler for BoundSession {
         let failed_route =
             channel.and_then(|topic| table.sessions_at(topic)).unwrap_or(&self.route);
         let route = &*failed_route.template;
-        let session = self.session.id().to_string();
-        let session = &session[..8];
+        let session = self.has_session.then(|| self.session.id().to_string());
+        let session = session.as_ref().map(|id| &id[..8]);
         let principal = self.session.principal().map(Principal::as_str);
         let topic = channel.unwrap_or_else(|| self.session.path()).as_str();
         match fault {
