@@ -131,7 +131,7 @@ pub(crate) use event::{Acknowledge, DecodedEvent, Emitted, EventForm, Payload, R
 #[cfg(feature = "socketio")]
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
-pub(crate) use gate::{ChannelGuard, ShowError, Template, show};
+pub(crate) use gate::{ChannelGuard, ShowError, Template, show, warn_of_failed_sign_in};
 pub(crate) use gate::{
     GuardAnswer, GuardCheck, GuardedConnection, RequestCopy, Right, RunPurpose, SLOW_GUARD,
 };

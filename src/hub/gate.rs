@@ -54,8 +54,6 @@ use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Response, request::Parts};
 use tokio::sync::watch;
 
-#[cfg(feature = "live")]
-pub(crate) use self::presence_attributes::{ShowError, show};
 pub(super) use self::removals::Removals;
 pub use self::{
     access::Access,
@@ -81,6 +79,11 @@ use self::{
     permit::WriteAccess,
     rates::RateLimiter,
 };
+#[cfg(feature = "live")]
+pub(crate) use self::{
+    presence_attributes::{ShowError, show},
+    refusals::warn_of_failed_sign_in,
+};
 use super::{ChannelKinds, EXPIRED, Hub, Refusal, shared_state::SharedStateLoader};
 use crate::{
     base::{clock, message_of},
@@ -90,6 +93,10 @@ use crate::{
 
 /// How long a guard may take.
 const GUARD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a channel's guard may take for a call. It is as long as a `Retry` lasts, because a pool such as that of
+/// sqlx waits for a restarting database instead of failing.
+const CALL_GUARD_TIMEOUT: Duration = Duration::from_secs(16);
 
 /// How long a client waits for a node that is not ready yet, before it is sent to another one.
 pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -530,8 +537,10 @@ impl Gate {
         if intent != Intent::Write && !intent.has_session() {
             self.limiter.check_request(hub, permit, intent)?;
         }
-        permit.allowed =
-            ChannelGuards::ask(&self.channels, &permit.requester, &topic).await?.map(Arc::new);
+        let within = if intent == Intent::Member { CALL_GUARD_TIMEOUT } else { GUARD_TIMEOUT };
+        permit.allowed = ChannelGuards::ask(&self.channels, &permit.requester, &topic, within)
+            .await?
+            .map(Arc::new);
         if matches!(intent, Intent::Post | Intent::Further(_) | Intent::Subscribe)
             && permit.route.as_ref().is_some_and(|route| !self.has_guard_for_route(route))
         {
@@ -565,7 +574,7 @@ impl Gate {
                     }
                     authenticate(request)
                 };
-                run_guard(ask).await?.map_err(Denial::of_response)?
+                run_guard(ask).await.map_err(Denial::by_sign_in)?.map_err(Denial::of_response)?
             }
             // The server that the node is mounted in may have authenticated the request.
             None => (requester.head().extensions.get::<Principal>().cloned(), HeaderMap::new()),
@@ -601,8 +610,15 @@ impl fmt::Debug for Gate {
     }
 }
 
-/// Runs a guard, and turns a panic or a timeout into a denial. Only a guard that has to wait gets a timer.
 async fn run_guard<'a, T>(ask: impl FnOnce() -> BoxFuture<'a, T>) -> Result<T, Denial> {
+    run_guard_within(GUARD_TIMEOUT, ask).await
+}
+
+/// Runs a guard, and turns a panic or a timeout into a denial. Only a guard that has to wait gets a timer.
+async fn run_guard_within<'a, T>(
+    within: Duration,
+    ask: impl FnOnce() -> BoxFuture<'a, T>,
+) -> Result<T, Denial> {
     let panicked = |panic: Box<dyn Any + Send>| {
         Denial::failed(format!("it panicked: {}", message_of(&*panic)))
     };
@@ -611,9 +627,9 @@ async fn run_guard<'a, T>(ask: impl FnOnce() -> BoxFuture<'a, T>) -> Result<T, D
     if let Some(answer) = (&mut guard).now_or_never() {
         return answer.map_err(panicked);
     }
-    match Box::pin(tokio::time::timeout(GUARD_TIMEOUT, guard)).await {
+    match Box::pin(tokio::time::timeout(within, guard)).await {
         Ok(answer) => answer.map_err(panicked),
-        Err(_) => Err(Denial::failed(format!("it did not answer within {GUARD_TIMEOUT:?}"))),
+        Err(_) => Err(Denial::failed(format!("it did not answer within {within:?}"))),
     }
 }
 

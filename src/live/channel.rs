@@ -100,8 +100,8 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// | gRPC | `PERMISSION_DENIED` | `UNAVAILABLE` |
     /// | Socket.IO | `connect_error` | `connect_error`, with `temporary` |
     ///
-    /// If the guard fails or takes more than 10 s, a call is refused as `unavailable`, and a page keeps trying to
-    /// subscribe.
+    /// If the guard fails or takes more than 10 s (16 s for a call), a call is refused as `unavailable`, and a page
+    /// keeps trying to subscribe.
     pub fn new<A, F>(guard: F) -> Self
     where
         A: Arguments<S, Guard>,

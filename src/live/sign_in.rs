@@ -1,10 +1,6 @@
 //! Runs the sign-in of an application, and turns its errors into responses. Also [`Cookies`], which it may take.
 
-use std::{
-    convert::Infallible,
-    fmt,
-    sync::{Arc, LazyLock},
-};
+use std::{convert::Infallible, fmt, sync::Arc};
 
 use axum::{extract::FromRequestParts, response::IntoResponse};
 use bytes::Bytes;
@@ -14,8 +10,7 @@ use http::{HeaderValue, Response, StatusCode, header, request::Parts};
 use super::{Result, functions::Function};
 use crate::{
     api::handler::{ErrorOrigin, HandlerError},
-    base::{CauseLimiter, clock, logging::warn},
-    hub::Denial,
+    hub::{Denial, warn_of_failed_sign_in},
     id::Principal,
     message::{Refusal, refusal::code},
     server::refused_sign_in,
@@ -87,13 +82,7 @@ async fn refusal_of_rejection(response: axum::response::Response) -> Refusal {
 
 /// Logs why a sign-in has failed, and returns what its client learns.
 fn log_failed_sign_in(cause: &str) -> Refusal {
-    static WARNINGS: LazyLock<CauseLimiter> = LazyLock::new(CauseLimiter::default);
-    if let Some(times) = WARNINGS.count(cause, None, clock::now()) {
-        warn!(
-            cause,
-            times, "sign-in failed, client tries again: to turn a client away, return `refuse`"
-        );
-    }
+    warn_of_failed_sign_in(cause);
     Refusal::temporary("the sign-in has failed; try again later").with_code(code::UNAVAILABLE)
 }
 

@@ -5,9 +5,8 @@
 use std::{any::Any, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use tokio::time::timeout;
 
-use super::{Access, Denial, Requester, Right, run_guard};
+use super::{Access, Denial, Requester, Right, run_guard_within};
 use crate::{hub::ChannelKinds, id::TopicName, proto::Close};
 
 /// How long a new connection waits for the guard of who is online.
@@ -44,11 +43,12 @@ impl ChannelGuards {
         channels: &ChannelKinds,
         requester: &Requester,
         topic: &TopicName,
+        within: Duration,
     ) -> Result<Option<Allowed>, Denial> {
         let Some(kind) = channels.of(topic) else { return Ok(None) };
         let params = kind.template.params(topic).unwrap_or_default();
         let access = Access::new(requester.clone(), topic.clone(), params, Right::Read);
-        let answer = Box::pin(decide(&kind.guard, access)).await;
+        let answer = Box::pin(decide(&kind.guard, access, within)).await;
         answer.map(Some).map_err(|denial| denial.by_guard_of(topic))
     }
 
@@ -60,14 +60,10 @@ impl ChannelGuards {
     ) -> Option<impl Future<Output = Result<Allowed, Denial>> + use<'a>> {
         let (_, guard) = self.online.as_ref().filter(|(path, _)| path == topic)?;
         let access = Access::new(requester.clone(), topic.clone(), Vec::new(), Right::Read);
-        Some(async move {
-            timeout(ONLINE_TIMEOUT, decide(guard, access)).await.unwrap_or_else(|_| {
-                Err(Denial::failed(format!("it did not answer within {ONLINE_TIMEOUT:?}")))
-            })
-        })
+        Some(decide(guard, access, ONLINE_TIMEOUT))
     }
 }
 
-async fn decide(guard: &ChannelGuard, access: Access) -> Result<Allowed, Denial> {
-    run_guard(|| guard(access)).await?.map_err(Denial::of_error)
+async fn decide(guard: &ChannelGuard, access: Access, within: Duration) -> Result<Allowed, Denial> {
+    run_guard_within(within, || guard(access)).await?.map_err(Denial::of_error)
 }

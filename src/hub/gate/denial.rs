@@ -8,6 +8,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::{Response, StatusCode};
 
+use super::refusals::warn_of_failed_sign_in;
 use crate::{
     id::{Principal, TopicName},
     message::{Refusal, refusal::code},
@@ -167,6 +168,13 @@ impl Denial {
             Self::for_now(Cause::GuardFailed, "access could not be checked; try again later");
         denial.0.fault = Some(fault);
         denial
+    }
+
+    /// Attributes a panic or a timeout to the sign-in, and logs it.
+    pub(super) fn by_sign_in(mut self) -> Self {
+        warn_of_failed_sign_in(self.0.fault.as_deref().unwrap_or_default());
+        self.0.cause = Cause::Authentication;
+        self
     }
 
     /// Creates the refusal of `authenticate`. A transport without responses gets the status as the reason, unless

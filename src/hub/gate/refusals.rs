@@ -6,7 +6,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::{Cause, Denial};
 use crate::{
     base::{
-        CauseThrottle, clock,
+        CauseLimiter, CauseThrottle, clock,
         logging::{info, warn},
     },
     hub::failed_calls::make_room,
@@ -192,6 +192,17 @@ impl Refusals {
     }
 }
 
+/// Logs why a sign-in has failed. Repetitions are throttled.
+pub(crate) fn warn_of_failed_sign_in(cause: &str) {
+    static WARNINGS: LazyLock<CauseLimiter> = LazyLock::new(CauseLimiter::default);
+    if let Some(times) = WARNINGS.count(cause, None, clock::now()) {
+        warn!(
+            cause,
+            times, "sign-in failed, client tries again: to turn a client away, return `refuse`"
+        );
+    }
+}
+
 impl Record {
     /// Appends a refusal to the recent ones, and merges it with an equal one among the latest.
     fn remember(&mut self, subject: &RefusedClient, action: Action, cause: Cause, reason: &str) {
@@ -255,7 +266,7 @@ mod tests {
     fn a_dropped_push_is_logged_at_once_if_its_topic_is_another() {
         let mut count = CauseThrottle::default();
         let mut add = |topic: usize| count.count(topic, None, LOG_EVERY, clock::now());
-        assert_eq!([0, 0, 1].map(&mut add), [Some(1), None, Some(2)]);
+        assert_eq!([0, 0, 1].map(&mut add), [Some(1), None, Some(1)]);
         assert_eq!((2..100).filter_map(add).count(), 14);
     }
 

@@ -90,6 +90,34 @@ fn a_guard_that_returns_retry_keeps_a_call_waiting_for_a_limited_time() {
 }
 
 #[test]
+fn a_call_outlasts_a_guard_whose_pool_waits_for_the_database() {
+    async fn guard(State(is_down): State<Flag>) -> Result<Allow> {
+        while is_down.load(SeqCst) {
+            sleep(SECOND).await;
+        }
+        Ok(Allow::write())
+    }
+    let is_down = Flag::default();
+    let app =
+        App::with_state(Arc::clone(&is_down)).channel("/room", Channel::new(guard).on("say", say));
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let room = ana.subscribe("/room").await.unwrap();
+        for (outage, code) in [(13, None), (20, Some("unavailable"))] {
+            sleep(20 * SECOND).await; // The node forgets the guard's last answer.
+            is_down.store(true, SeqCst);
+            let (said, ()) = tokio::join!(room.call::<usize>("say", "hello"), async {
+                sleep(outage * SECOND).await;
+                is_down.store(false, SeqCst);
+            });
+
+            assert_eq!(said.as_ref().err().and_then(|error| error.code()), code, "{outage} s");
+        }
+    });
+}
+
+#[test]
 fn a_load_that_gets_no_answer_is_sent_again_within_seconds() {
     /// Holds up so many requests, as frozen nodes behind a balancer do.
     async fn sign_in(State(to_hang): State<Arc<AtomicU32>>) -> Result<Principal> {
