@@ -277,6 +277,7 @@ impl Topic {
     ///
     /// [`PublishError::ShuttingDown`]: nothing changed.
     pub fn cancel(&self, name: &str) -> Result<bool, PublishError> {
+        self.hub.warn_if_uncommitted("it cancels a timer");
         Ok(self.hub.effect(|core, now| core.cancel_later(self.name(), name, now))?)
     }
 
@@ -302,6 +303,7 @@ impl Topic {
         }
         let message = self.filter(message)?;
         let key = (self.name(), name);
+        self.hub.warn_if_uncommitted("it sets a timer");
         self.hub.refresh_wall_clock();
         let accepted =
             self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;

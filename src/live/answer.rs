@@ -120,17 +120,20 @@ impl Outcome {
                 "it takes `Tx`, so it must call `tx.change` instead of returning `Changed`".into(),
             );
         }
-        self.answer.map(checked_size).transpose()
+        self.answer
+            .map(|answer| checked_size(answer, "the call was rolled back, because"))
+            .transpose()
     }
 
     /// Publishes the change, if there is one, and returns the answer. Nothing fails a committed change: its caller would
     /// make it again.
     pub(super) fn publish(self, session: &Session) -> Result<Option<Message>> {
+        let checked = |answer| checked_size(answer, "the handler has run, but");
         let Some(Changed { version, change, answer }) = self.change else {
-            return self.answer.map(checked_size).transpose();
+            return self.answer.map(checked).transpose();
         };
         session.topic().publish_committed(version, change);
-        let answer = answer.map_err(HandlerError::from).and_then(checked_size).or_else(|error| {
+        let answer = answer.map_err(HandlerError::from).and_then(checked).or_else(|error| {
             session.hub().warnings().note(Incident::Change, session.path(), error);
             answer_with(version, ())
         });
@@ -138,10 +141,10 @@ impl Outcome {
     }
 }
 
-fn checked_size(answer: Message) -> Result<Message> {
+/// Refuses an answer that is too large, with a reason that begins with what became of the call.
+fn checked_size(answer: Message, outcome: &str) -> Result<Message> {
     if answer.len() > MAX_MESSAGE_BYTES {
-        let reason =
-            format!("the handler has run, but its answer has more than {MAX_MESSAGE_BYTES} bytes");
+        let reason = format!("{outcome} its answer has more than {MAX_MESSAGE_BYTES} bytes");
         return Err(Close::from(FailedCall::too_large(reason)).into());
     }
     Ok(answer)
