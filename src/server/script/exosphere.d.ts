@@ -485,8 +485,9 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
   /** Called with the number of live nodes, at first and after each change. */
   onNodes?(count: number): void;
   /**
-   * Called when the client has become another user, with that user's key, or with null for `renew({ forget: true })`.
-   * Clear what the page shows: the pushes of the user before are rejected, and the channels begin again.
+   * Called when the client has become another user, with an opaque key that is "" for a guest, or with null for
+   * `renew({ forget: true })`. Clear what the page shows: the pushes of the user before are rejected, and the channels
+   * begin again.
    */
   onUser?(user: string | null): void;
   /** Called when the state changes. `why` says why the client is not connected. For a sign-in that an `App` refuses, it is a `Refusal`. */
