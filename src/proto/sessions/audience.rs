@@ -408,11 +408,10 @@ impl Audiences {
         now: Instant,
     ) {
         let Some(audience) = self.audiences.get_mut(&key) else { return };
-        let Some(present) = audience.people.get_mut(person) else { return };
-        let old_attributes = present.attributes.clone();
-        if present.leaves_at.is_none() {
-            present.attributes = Attributes::default();
-        }
+        let attached =
+            audience.people.get_mut(person).filter(|present| present.leaves_at.is_none());
+        let Some(present) = attached else { return };
+        let old_attributes = std::mem::take(&mut present.attributes);
         let is_detached =
             |id| replica.session(id).is_some_and(|record| record.presence != Presence::Attached);
         present.departed_sessions.retain(|&(id, until)| until > now && is_detached(id));

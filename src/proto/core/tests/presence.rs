@@ -117,6 +117,29 @@ fn the_attributes_of_one_of_several_devices_outlast_its_connection_for_the_grace
 }
 
 #[test]
+fn a_person_who_is_leaving_keeps_all_attributes_when_the_grace_of_an_earlier_device_ends() {
+    let mut nodes = Nodes::new([1]);
+    let (now, step) = (nodes.now, Duration::from_secs(1));
+    let holder = Holder { principal: Principal::new("ana").ok(), ..Holder::default() };
+    let [phone, laptop] = [1, 2].map(|number| {
+        let session = SessionId::from_bits(number);
+        let key = nodes.get(1).attach(None, session, "/a", &holder, now).key;
+        nodes.get(1).set_attribute(session, "status", Some("busy"), now).unwrap();
+        (session, key)
+    });
+    assert_eq!(status(&mut nodes, 1).as_deref(), Some("busy"));
+    nodes.get(1).detach(laptop.1, Detachment::Lost, 60 * step, now);
+    nodes.pass(2 * step, step);
+
+    let now = nodes.now;
+    nodes.get(1).detach(phone.1, Detachment::Lost, 60 * step, now);
+    nodes.get(1).set_attribute(phone.0, "status", None, now).unwrap();
+    nodes.pass(4 * step, step);
+
+    assert_eq!(status(&mut nodes, 1).as_deref(), Some("busy"));
+}
+
+#[test]
 fn a_status_stays_while_all_devices_reconnect_in_any_order() {
     let step = Duration::from_secs(1);
     let holder = Holder { principal: Principal::new("ana").ok(), ..Holder::default() };
