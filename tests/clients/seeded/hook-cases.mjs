@@ -108,6 +108,20 @@ export const HOOK_CASES = {
     assert.equal(room.state, "subscribed");
   },
 
+  async "a notice that the history lacks does not count as an older event"({ mount, clock, cluster }) {
+    range(0, 10).forEach((number) => cluster.publish(ROOM, event("said", number)));
+    let room;
+    const page = mount(({ useChannel }, { topic }) => (room = useChannel(topic, { history: 3 })));
+    await page.render({ topic: ROOM });
+    await clock.pass(1000);
+    cluster.publish(ROOM, JSON.stringify({ version: 1 }));
+    cluster.log(ROOM).pop();
+    await clock.pass(1000);
+    room.older(2);
+    await clock.pass(1000);
+    assert.deepEqual(room.events.map(({ data }) => data), range(5, 10));
+  },
+
   async "hooks share a state only while they have the same reducers, and new ones cause no load"(world) {
     const { board } = Object.assign(world.cluster, { isApp: true });
     const labeled = (label) => ({ set: () => [label] });
