@@ -267,9 +267,11 @@ impl Core {
         positions: Vec<(TopicKey, Position)>,
     ) {
         for (topic, position) in positions {
-            let is_used =
-                self.replica.topics().try_get(topic).is_some_and(|open| !open.log.is_unused());
-            if is_used && self.replica.acknowledge(session, topic, &position) {
+            // A position from another node may cover a first message that is still on its way here.
+            let is_unused =
+                self.replica.topics().try_get(topic).is_some_and(|open| open.log.is_unused());
+            let covers_nothing = is_unused && self.replica.applied().includes(&position);
+            if !covers_nothing && self.replica.acknowledge(session, topic, &position) {
                 self.watches.handle_session(session, &mut self.replica);
                 self.schedule_session_report(session, topic);
             }

@@ -140,3 +140,20 @@ fn a_retirement_waits_for_earlier_messages_that_arrived_late() {
     });
     assert_eq!(got, [(1, 0), (0, 1), (0, 1)]);
 }
+
+#[test]
+fn a_position_from_another_node_counts_before_the_first_message_of_a_topic_arrives() {
+    let mut nodes = Nodes::new([1, 2]);
+    nodes.attach(2);
+    let now = nodes.now;
+    nodes.get(2).join(session(), &topic(), now).unwrap();
+    nodes.settle();
+    let first = nodes.get(1).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
+    let position = nodes.get(1).replica().applied().clone();
+
+    let core = nodes.get(2);
+    let open = core.replica.topics().find(&topic()).unwrap();
+    core.handle_acknowledged(session(), vec![(open, position)]);
+
+    assert!(core.replica.membership(session(), &topic()).unwrap().acknowledged.covers(first));
+}
