@@ -59,29 +59,29 @@ async fn a_runtime_with_a_long_queue_of_short_tasks_is_not_stuck() {
     let (busy, observer) = (place.node().start().await.unwrap(), place.node());
     let (joined, joins) = oneshot::channel();
     let (finished, finishes) = oneshot::channel::<()>();
-    let fewest_members = thread::spawn(move || {
+    let saw_death = thread::spawn(move || {
         runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
             let node = observer.start().await.unwrap();
             sees(&node, 2).await;
+            let mut members = node.members();
             joined.send(()).unwrap();
-            let mut fewest = 2;
-            while finishes.is_empty() {
-                fewest = fewest.min(node.members().current().members().len());
-                tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::select! {
+                () = async { while members.changed().await.unwrap().members().len() == 2 {} } => true,
+                _ = finishes => false,
             }
-            fewest
         })
     });
     joins.await.unwrap();
     sees(&busy, 2).await;
 
+    // The sleeps stand for work: 15 s in all, of which each task does little.
     let mut crowd = tokio::task::JoinSet::new();
     for _ in 0..3_000 {
         crowd.spawn(async { thread::sleep(Duration::from_millis(5)) });
     }
     crowd.join_all().await;
-    finished.send(()).unwrap();
-    assert_eq!(fewest_members.join().unwrap(), 2);
+    drop(finished);
+    assert!(!saw_death.join().unwrap());
 }
 
 #[tokio::test]
