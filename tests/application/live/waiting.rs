@@ -64,19 +64,15 @@ fn a_retry_outlasts_a_restart_of_the_database_that_its_guard_needs_too() {
     });
 }
 
-#[test]
-fn a_guard_that_returns_retry_keeps_a_call_waiting_for_a_limited_time() {
-    async fn guard(State(is_down): State<Flag>) -> Result<Allow> {
-        if is_down.load(SeqCst) { Err(Retry::because("away").into()) } else { Ok(Allow::write()) }
-    }
+/// Makes a call during each of two outages of the guard's database, which last so many seconds.
+fn assert_call_outlasts_only_the_first(room: Channel<Flag>, outages: [u32; 2]) {
     let is_down = Flag::default();
-    let app =
-        App::with_state(Arc::clone(&is_down)).channel("/room", Channel::new(guard).on("say", say));
+    let app = App::with_state(Arc::clone(&is_down)).channel("/room", room.on("say", say));
     let cluster = Cluster::builder(1).mount(app).start().unwrap();
     cluster.run(async {
         let ana = cluster.connect(0, "/live").await.unwrap();
         let room = ana.subscribe("/room").await.unwrap();
-        for (outage, code) in [(2, None), (20, Some("unavailable"))] {
+        for (outage, code) in outages.into_iter().zip([None, Some("unavailable")]) {
             sleep(20 * SECOND).await; // The node forgets the guard's last answer.
             is_down.store(true, SeqCst);
             let (said, ()) = tokio::join!(room.call::<usize>("say", "hello"), async {
@@ -90,6 +86,14 @@ fn a_guard_that_returns_retry_keeps_a_call_waiting_for_a_limited_time() {
 }
 
 #[test]
+fn a_guard_that_returns_retry_keeps_a_call_waiting_for_a_limited_time() {
+    async fn guard(State(is_down): State<Flag>) -> Result<Allow> {
+        if is_down.load(SeqCst) { Err(Retry::because("away").into()) } else { Ok(Allow::write()) }
+    }
+    assert_call_outlasts_only_the_first(Channel::new(guard), [2, 20]);
+}
+
+#[test]
 fn a_call_outlasts_a_guard_whose_pool_waits_for_the_database() {
     async fn guard(State(is_down): State<Flag>) -> Result<Allow> {
         while is_down.load(SeqCst) {
@@ -97,24 +101,7 @@ fn a_call_outlasts_a_guard_whose_pool_waits_for_the_database() {
         }
         Ok(Allow::write())
     }
-    let is_down = Flag::default();
-    let app =
-        App::with_state(Arc::clone(&is_down)).channel("/room", Channel::new(guard).on("say", say));
-    let cluster = Cluster::builder(1).mount(app).start().unwrap();
-    cluster.run(async {
-        let ana = cluster.connect(0, "/live").await.unwrap();
-        let room = ana.subscribe("/room").await.unwrap();
-        for (outage, code) in [(13, None), (20, Some("unavailable"))] {
-            sleep(20 * SECOND).await; // The node forgets the guard's last answer.
-            is_down.store(true, SeqCst);
-            let (said, ()) = tokio::join!(room.call::<usize>("say", "hello"), async {
-                sleep(outage * SECOND).await;
-                is_down.store(false, SeqCst);
-            });
-
-            assert_eq!(said.as_ref().err().and_then(|error| error.code()), code, "{outage} s");
-        }
-    });
+    assert_call_outlasts_only_the_first(Channel::new(guard), [13, 20]);
 }
 
 #[test]
