@@ -169,15 +169,19 @@ impl Replica {
     /// Ends a session that a snapshot lacks, although its sender, at position `view`, knew the session. So the sender
     /// has closed it long ago, and has forgotten the close.
     ///
-    /// If this node owns the session, the close waits for the open pushes that the sender cannot have handled. It can
-    /// have handled only those that this node already had before its last pause.
+    /// The close waits for the open pushes that this node answers for: all of them if it owns the session, and otherwise
+    /// those that it has accepted. It does not wait for those that the sender may have handled during this node's last
+    /// pause.
     pub(super) fn close_absent(&mut self, id: SessionId, view: &Position) {
         let own = self.origins.own();
-        let is_known = |replica: &Self, push| {
-            replica.known_before_pause.covers(push)
-                && (view.covers(push) || !has_origin_of(view, push))
+        let is_owner = self.owner(id) == Some(own);
+        let may_drop = |replica: &Self, push: MessageId| {
+            let is_duty = is_owner || push.origin == own;
+            let may_be_handled = replica.known_before_pause.covers(push)
+                && (view.covers(push) || !has_origin_of(view, push));
+            !is_duty || may_be_handled
         };
-        if self.owner(id) == Some(own) && self.try_keep_uncovered_pushes(id, is_known) {
+        if self.try_keep_uncovered_pushes(id, may_drop) {
             let operation = None; // The sender has forgotten it.
             self.defer_close(id, own, CloseReason::Other, operation);
         } else {

@@ -529,3 +529,24 @@ fn a_node_that_has_answered_a_higher_claim_begins_no_push_although_it_has_skippe
     nodes.pass_with(Duration::from_secs(1), |_, _, lane| lane == Lane::Control);
     assert_eq!(nodes.begun(1), []);
 }
+
+/// Method: node 1 learns of node 2's claim from the journal, and of the close only by a snapshot without the session.
+#[test]
+fn a_push_runs_although_another_node_has_claimed_closed_and_forgotten_its_session() {
+    let mut nodes = Nodes::new([1, 2]);
+    let attachment = nodes.attach(1);
+    let now = nodes.now;
+    assert_eq!(nodes.offer(1, attachment, 1), Push::Accepted);
+    nodes.arrive(2);
+    nodes.settle_where(|from, _, _| from == 2);
+    assert_eq!(nodes.get(1).replica().owner(session()), Some(NodeId::from_bits(2)));
+    nodes.get(2).close(session(), CloseReason::Application, now);
+    nodes.get(2).replica.sweep_tombstones(now + Duration::from_secs(601));
+
+    restore_first_node(&mut nodes, 2);
+    nodes.pass(Duration::from_secs(2), STEP);
+
+    assert_eq!(nodes.begun(1), [key(1)]);
+    nodes.finish(1, 1);
+    assert_eq!([1, 2].map(|id| nodes.get(id).replica().session_count()), [0, 0]);
+}
