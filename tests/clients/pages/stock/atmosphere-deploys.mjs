@@ -40,6 +40,8 @@ const PAGE = `<!doctype html>
     message: (response) => heard.push(response.responseBody),
   };
   const request = { url: location.origin + room, transport, fallbackTransport: "long-polling", enableProtocol: true, trackMessageLength: true, reconnect: true, logLevel: "error" };
+  // A WebSocket cannot be redirected, so each visit to the draining node uses one of the five attempts of the default.
+  if (transport === "websocket") request.maxReconnectOnClose = 1000;
   if (library.util) Object.assign(request, { onOpen: handlers.open, onReopen: handlers.reopen, onMessage: handlers.message });
   var subscription = way === "plug" ? exosphere.plug(library, request, { persist: "chat", ...handlers }) : library.subscribe(request, handlers);
 </script>`;
