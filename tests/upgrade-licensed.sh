@@ -46,6 +46,7 @@ stop() {
 # Succeeds if the status and the text of the node's /healthz match a pattern.
 answers() {
     local url answer
+    [[ -e $1.out ]] || return 1
     url=$(sed -n 's/^listening //p' "$1.out")
     [[ -n $url ]] && answer=$(curl -si --noproxy '*' --max-time 5 "$url/healthz") && [[ $answer == HTTP/1.1\ $2 ]]
 }
