@@ -118,6 +118,12 @@ async fn the_store_of_f73b5736_has_its_inbox_its_stream_and_the_position_of_its_
     find_inbox_stream_and_reader("f73b5736").await;
 }
 
+/// Method: the same program wrote this store.
+#[tokio::test]
+async fn the_store_of_0c105a58_has_its_inbox_its_stream_and_the_position_of_its_reader() {
+    find_inbox_stream_and_reader("0c105a58").await;
+}
+
 async fn find_inbox_stream_and_reader(commit: &str) {
     let place = Place::new(&format!("store-{commit}"));
     let history = History { kept_for: Duration::MAX, ..History::default() };

@@ -24,6 +24,8 @@ mod released_interface;
 #[path = "../released/b0ac285.rs"]
 mod released_interface_b0ac285;
 // After the module whose macros it uses.
+#[path = "../released/0c105a58.rs"]
+mod released_interface_0c105a58;
 #[path = "../released/3fd43d68.rs"]
 mod released_interface_3fd43d68;
 #[path = "../released/784da0be.rs"]

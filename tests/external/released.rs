@@ -131,6 +131,20 @@ async fn the_script_of_f73b5736_calls_an_app_and_hears_its_events() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn nodes_serve_the_script_of_0c105a58_on_each_transport() {
+    drive(&["drivers/script/released-script.mjs", env!("CARGO_BIN_EXE_channel-site"), "0c105a58"])
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_script_of_0c105a58_calls_an_app_and_hears_its_events() {
+    drive(&["drivers/script/released-calls.mjs", env!("CARGO_BIN_EXE_released-app"), "0c105a58"])
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_page_for_the_released_script_works_with_the_current_one() {
     drive(&["drivers/script/released-script.mjs", env!("CARGO_BIN_EXE_channel-site")]).await;
 }
@@ -138,7 +152,7 @@ async fn a_page_for_the_released_script_works_with_the_current_one() {
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn the_script_and_the_hooks_offer_all_that_the_released_ones_did() {
-    for commit in ["784da0be", "f88091c8", "3fd43d68", "c314758e", "f73b5736"] {
+    for commit in ["784da0be", "f88091c8", "3fd43d68", "c314758e", "f73b5736", "0c105a58"] {
         drive(&["drivers/script/released-interface.mjs", commit]).await;
     }
 }

@@ -3,6 +3,7 @@
 mod calls;
 mod faults;
 mod relay;
+mod released;
 
 use std::time::Duration;
 

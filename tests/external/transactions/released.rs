@@ -1,0 +1,65 @@
+//! This version works with the database that a released version wrote, and with that version's application.
+
+use exosphere::{
+    client::{Client, Committed},
+    live::Event,
+};
+
+use super::{ADDED, next};
+use crate::{
+    postgres::Postgres,
+    support::{Chat, Place, TIMEOUT, reserved_addr, within},
+};
+
+const DATABASE: &str = include_str!("../../released/0c105a58/database.sql");
+
+/// The key with which a guest added "milk".
+const KEY: &str = "5c1d0a52-7b39-4e68-9f04-2a6be8d3c171";
+
+const SAID: Event<String> = Event::new("said");
+
+/// Goal: an application works after an upgrade, whether `install` or its own migrations own the schema.
+///
+/// Method: the released `orders.rs` runs with today's library, each time on a new copy of the database. That has the
+/// items "milk" and "tea" with the outcomes of their calls, an event in its outbox, and the role `backend`.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_database_of_0c105a58_works_with_and_without_install() {
+    for options in [&[][..], &["install"]] {
+        println!("options: {options:?}");
+        let server = Postgres::start().await;
+        server.answers().await.batch_execute(DATABASE).await.unwrap();
+        let place = Place::new("released-database");
+        let (_orders, guest) = start_orders(&server, &place, options).await;
+
+        let following = guest.shared_state("/list/1").reduce(ADDED, Vec::push);
+        let mut list = following.await.unwrap();
+        let first = list.with_key(KEY).change::<i64>("add", "milk").await.unwrap();
+        assert_eq!((first.version, first.data), (1, 1));
+        assert_eq!(list.confirmed(), (2, ["milk", "tea"].map(String::from).into()));
+
+        let mut said = guest.subscribe("/news").history(10).await.unwrap().on(SAID);
+        assert_eq!(next(&mut said).await, "waiting");
+        let emit = r#"SET ROLE backend; SELECT exosphere.emit('/news', 'said', '"new"')"#;
+        server.answers().await.batch_execute(emit).await.unwrap();
+        assert_eq!(next(&mut said).await, "new");
+
+        let Committed { version, data, .. } = list.change::<i64>("add", "rice").await.unwrap();
+        assert_eq!((version, data), (3, 3));
+        while list.confirmed().0 < version {
+            within(TIMEOUT, "the change arrives", list.changed()).await.unwrap();
+        }
+        assert_eq!(list.confirmed(), (3, ["milk", "tea", "rice"].map(String::from).into()));
+    }
+}
+
+/// Starts the program as the cluster `released`, and connects a guest to it.
+async fn start_orders(server: &Postgres, place: &Place, options: &[&str]) -> (Chat, Client) {
+    let address = reserved_addr().to_string();
+    let url = server.url();
+    let args = [&[&address, "released", &url], options].concat();
+    let orders = Chat::spawn_program(env!("CARGO_BIN_EXE_released-orders"), place, &args);
+    let connecting = Client::builder([format!("ws://{address}/live")]).retry_first_connection();
+    let guest = within(TIMEOUT, "the program serves", connecting.connect()).await.unwrap();
+    (orders, guest)
+}

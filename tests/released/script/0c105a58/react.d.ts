@@ -1,0 +1,126 @@
+// Type declarations for `exosphere/react`.
+
+import type { ReactElement, ReactNode } from "react";
+import type {
+  Calling,
+  Channel,
+  ChannelOptions,
+  ChannelState,
+  Client,
+  EventListeners,
+  Incoming,
+  Info,
+  LiveState,
+  Options,
+  Outgoing,
+  Person,
+  PersonOf,
+  Presence,
+  Reducer,
+  Reducers,
+  SharedState,
+  State,
+  StateView,
+  StoredEvent,
+} from "./exosphere.js";
+
+/**
+ * Gives the components below it one client. With `url`, it connects once it is mounted, and closes the client when it
+ * is unmounted or when `url` or a setting changes. Callbacks and `watch` in `options` may change freely, or come later.
+ * Without a `url`, it waits for one. With `client`, you own it.
+ */
+export function ExosphereProvider(props: {
+  url?: string | string[] | null;
+  options?: Options<any, any>;
+  client?: Client<any, any> | null;
+  /**
+   * The id of the signed-in user, or null or undefined for nobody. From the first render with another one, no hook
+   * returns anything of the user before, and the client connects again with the current credentials.
+   */
+  user?: string | number | null | undefined;
+  children?: ReactNode;
+}): ReactElement;
+
+/** Returns the provider's client. It is null on a server, in the first render, and in the first one for another `user`. */
+export function useClient<In = Incoming, Out = Outgoing>(): Client<In, Out> | null;
+
+/** Returns the state of the connection. Show your sign-in form while it is `unauthorized`. */
+export function useConnection(): State;
+
+/** The functions belong to the topic and the user of their render: they send there, or reject. */
+export interface UsedChannel<In = Incoming, Out = Outgoing, FleetingOut = Out>
+  extends Calling<In>, Pick<Channel<In, Out, FleetingOut>, "push" | "ask" | "pushFleeting"> {
+  state: ChannelState;
+  /** Why the channel was refused or closed. */
+  error: Error | null;
+  /** The last stored events, in the order of the channel's history. So one that arrives late can appear before others. */
+  events: StoredEvent<In>[];
+  /** The last messages of a raw route, in the same order. */
+  messages: (Info & { message: In })[];
+}
+
+/** How `useChannel` pages back through the channel's history. */
+export interface OlderEvents {
+  /** Puts older events before `events`, 50 by default. The list then has room for `keep` new ones. */
+  older(count?: number): Promise<void>;
+  /** Whether `older` may find more. */
+  hasOlder: boolean;
+}
+
+export interface UseChannelOptions<In = Incoming, Fleeting = In, Who = Person> extends ChannelOptions<
+  In,
+  Fleeting,
+  Who
+> {
+  /** Listeners by the name of their event. They may be other functions in each render. */
+  on?: EventListeners<In>;
+  /** How many events and messages the result has: by default 100 or `history`, and none if there is `onMessage`. */
+  keep?: number;
+}
+
+export interface UseStateOptions<T = unknown> {
+  /** Listeners by the name of their event. They may be other functions in each render. */
+  on?: EventListeners<T>;
+  /** Called if listeners may have missed events. The state itself misses nothing. */
+  onGap?(gap: import("./exosphere.js").Gap): void;
+  /** How many of the newest rows of a list this hook wants. Defaults to 50. */
+  rows?: number;
+}
+
+/**
+ * Subscribes to a channel while the component is mounted, unless `topic` is null or undefined. A new callback does not
+ * subscribe again. The type argument is the channel's `Table`.
+ *
+ * A component hidden by React's `<Activity>` unsubscribes but keeps its `events`. When shown again, it receives the
+ * missed events, or `onGap` reports their loss.
+ */
+export function useChannel<In = Incoming, Out = Outgoing>(
+  topic: string | null | undefined,
+  options?: UseChannelOptions<In, In, PersonOf<In>>,
+): UsedChannel<In, Out> & OlderEvents;
+/** Does the same, with a type of their own for fleeting messages. */
+export function useChannel<In, Out, Fleeting>(
+  topic: string | null | undefined,
+  options?: UseChannelOptions<In, Fleeting>,
+): UsedChannel<In, Out, Fleeting> & OlderEvents;
+
+/** Returns who is in a channel, or null while that is unknown. The type argument is the channel's `Table`. */
+export function usePresence<T = unknown>(topic: string | null | undefined): Presence<PersonOf<T>> | null;
+
+/**
+ * Loads a topic's state and follows it while the component is mounted, unless `topic` is null or undefined. `reduce`
+ * returns a new state, and may be another function in each render. Hooks of one topic share one copy if their reducers
+ * are the same functions. That copy has the most `rows` that any of them wants. The functions belong to the topic and
+ * the user of their render.
+ */
+export function useSharedState<Value, Change = unknown>(
+  topic: string | null | undefined,
+  reduce?: Reducer<Value, Change> | null,
+  options?: UseStateOptions<Change>,
+): StateView<Value> & Pick<SharedState<Value, Change>, "change" | "call" | "callFleeting" | "older" | "shrink">;
+/** Does the same with a table of reducers, for a channel of an `App`. `T` is the channel's `Table`. */
+export function useSharedState<Value = any, T = unknown>(
+  topic: string | null | undefined,
+  reducers: Reducers<Value, T>,
+  options?: UseStateOptions<T>,
+): StateView<Value> & Pick<LiveState<Value, T>, "change" | "call" | "callFleeting" | "older" | "shrink">;

@@ -1,0 +1,764 @@
+// Hooks for React 18 and later. Importing and rendering them connects nothing, so they are safe on a server.
+
+import {
+  createContext,
+  createElement,
+  useCallback,
+  useContext,
+  useEffect,
+  useInsertionEffect,
+  useMemo,
+  useReducer,
+  useRef,
+  useState,
+  useSyncExternalStore,
+} from "react";
+import { connect, ConnectionError, TimeoutError } from "./exosphere.mjs";
+
+/**
+ * @typedef {object} UserScope One user's time with one provider's settings. All that a hook keeps belongs to one.
+ * @property {import("./exosphere.js").Client<any, any> | null} client
+ * @property {string | null} user
+ * @property {UserScope["client"]} identifiedClient The last client that has learned its user.
+ * @property {number} generation How many user scopes came before this one.
+ * @property {boolean} isOver
+ * @property {() => boolean} isCleaningUp Returns true while the clean-ups of effects may send, even if it is over.
+ * @property {Set<ReducerGroup>} groups The groups that further hooks may join.
+ * @property {Write[]} waiting The pushes of all hooks that wait for the client or for an effect, oldest first.
+ *
+ * @typedef {{ timeout?: number, signal?: AbortSignal }} WriteOptions
+ * @typedef {{ binding: TopicBinding, send: Function, resolve: Function, reject: (why: Error) => void }} Write
+ */
+
+/** @type {import("react").Context<{ client: UserScope["client"], scope: UserScope } | undefined>} */
+const Context = createContext(undefined);
+
+/** @type {WeakMap<object, unknown>} The value of the prop `user` for which each client has connected. A client may outlast its provider. */
+const USERS = new WeakMap();
+/** @type {WeakMap<object, string>} The first user that a node has named for each client, since the prop last changed. */
+const FIRST_NAMED = new WeakMap();
+
+const CALLBACKS = [
+  "onMessage",
+  "onGap",
+  "onFleeting",
+  "onError",
+  "onState",
+  "onMove",
+  "onNodes",
+  "onUser",
+  "onQuestion",
+  "onPresence",
+  "onAckSuccess",
+  "onAckFailed",
+  "onEvent",
+  "parameters",
+  "token",
+];
+
+// How many events `older` loads by default, and how many a node sends in one page at most.
+const OLDER_EVENTS = 50;
+const PAGE_LIMIT = 1000;
+
+const FIRST_VIEW = { state: "subscribing", error: null, messages: [], events: [], hasOlder: false };
+/** @type {import("./exosphere.js").StateView<any>} */
+const LOADING = {
+  state: undefined,
+  confirmed: undefined,
+  version: undefined,
+  status: "loading",
+  error: null,
+  hasOlder: false,
+};
+
+/** @type {typeof import("./react.js").ExosphereProvider} */
+export function ExosphereProvider(props) {
+  const { url, options = {}, client: given, children } = props;
+  const user = "user" in props ? (props.user ?? null) : undefined;
+  const latest = useLatest(options);
+  const latestUser = useLatest(user);
+  // Callbacks, the token and the watch list may change without a new client. JSON leaves them out.
+  const lasting = { ...options, watch: undefined, token: undefined };
+  const settings = given === undefined && url !== undefined && url !== null ? JSON.stringify([url, lasting]) : null;
+  const [made, setMade] = useState(null);
+  const existing = given ?? (made?.settings === settings ? made.client : null);
+  useEffect(() => {
+    if (settings === null) return undefined;
+    const [urls, fixed] = JSON.parse(settings);
+    let own = null;
+    // A moment later, so that StrictMode's trial mount opens no connection.
+    const timer = setTimeout(() => {
+      own = connect(
+        urls,
+        forward(latest, { ...latest.current, ...fixed }, () => isClientFor(own, latestUser.current)),
+      );
+      USERS.set(own, latestUser.current);
+      setMade({ settings, client: own });
+    });
+    return () => {
+      clearTimeout(timer);
+      setMade(null);
+      // Later, because the clean-ups of the children follow this one, and may make calls.
+      queueMicrotask(() => own?.close());
+    };
+  }, [settings, latest, latestUser]);
+  useLateOptions(given === undefined ? existing : null, options, user);
+  const client = useClientFor(existing, user);
+  const scope = useUserScope(client, given ?? settings, user);
+  return createElement(Context.Provider, { value: useMemo(() => ({ client, scope }), [client, scope]) }, children);
+}
+
+/** @type {typeof import("./react.js").useClient} */
+export function useClient() {
+  return useProvided().client;
+}
+
+/** @type {typeof import("./react.js").useConnection} */
+export function useConnection() {
+  const client = useClient();
+  const subscribe = useCallback((changed) => client?.on("state", changed) ?? (() => {}), [client]);
+  return useSyncExternalStore(
+    subscribe,
+    () => client?.state ?? "connecting",
+    () => "connecting",
+  );
+}
+
+/**
+ * @param {string | null | undefined} topic
+ * @param {import("./react.js").UseChannelOptions<any>} options
+ * @returns {import("./react.js").UsedChannel<any, any>}
+ */
+export function useChannel(topic, options = {}) {
+  const { client, scope } = useProvided();
+  const { history = 0, keep = options.onMessage === undefined ? Math.max(100, history) : 0 } = options;
+  const binding = useMemo(() => new TopicBinding(scope, topic ?? null), [scope, topic]);
+  const [shown, setShown] = useState(null);
+  const reading = useMemo(() => new Reading(binding, history, setShown), [binding, history]);
+  useInsertionEffect(() => {
+    Object.assign(reading, { keep, isCurrent: true });
+    return () => void (reading.isCurrent = false);
+  }, [reading, keep]);
+  const latest = useLatest({ ...options, reading });
+  const callListener = useListeners(options.on);
+  const wantsPresence = options.onPresence !== undefined;
+  useEffect(() => {
+    if (client === null || reading.binding.topic === null) return undefined;
+    // A render for another topic or user ends the callbacks at once. This effect ends later.
+    const isCurrent = () => latest.current.reading === reading && !reading.binding.scope.isOver;
+    const channel = reading.binding.subscribe(
+      client,
+      forward(latest, { history: reading.history, after: reading.bookmark }, isCurrent, {
+        onMessage: (/** @type {any} */ message, /** @type {object} */ info) => {
+          reading.add("messages", { ...info, message });
+          return latest.current.onMessage?.(message, /** @type {any} */ (info));
+        },
+        onEvent: (/** @type {any} */ event, /** @type {any} */ info) => {
+          const { id, order } = info;
+          // A fleeting event has no id.
+          if (id !== undefined) reading.add("events", { ...event, id, ...(order && { order }) });
+          return callListener(event, info);
+        },
+        onState: (/** @type {any} */ state, error = null) => {
+          if (state === "subscribed") reading.hasOlder ??= !channel.bookmark().hasAllHistory;
+          reading.show({ state, error });
+          latest.current.onState?.(state, error ?? undefined);
+        },
+      }),
+    );
+    if (reading.view.error !== null) reading.show({ state: "subscribing", error: null });
+    return () => {
+      channel.unsubscribe();
+      // `<Activity>` may show the component again.
+      reading.bookmark = channel.bookmark();
+    };
+  }, [client, reading, latest, wantsPresence, callListener]);
+  // Never show what belongs to the topic or the user before.
+  const view = shown?.reading === reading && !hasEnded(scope) ? shown.view : FIRST_VIEW;
+  const { state, error, messages, events, hasOlder } = view;
+  const most = keep > 0 ? keep + reading.extra : 0;
+  const lists = { events: useLast(events, most), messages: useLast(messages, most) };
+  const paging = { older: reading.older, hasOlder: keep > 0 && (hasOlder || messages.length > most) };
+  return /** @type {any} */ ({ state, error, ...lists, ...paging, ...binding.calls, ...binding.actions });
+}
+
+/** @type {typeof import("./react.js").usePresence} */
+export function usePresence(topic) {
+  const { scope } = useProvided();
+  const [seen, setSeen] = useState(null);
+  const { state, error, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
+  // This hook returns no error, so a wrong topic would otherwise go unnoticed.
+  useEffect(() => {
+    if (state === "refused") console.warn(`exosphere: there is no presence of ${topic}: ${error.message}`);
+  }, [state, topic, error]);
+  // `push` changes with the topic and the user, so it identifies both.
+  return seen?.push === push && !hasEnded(scope) && state !== "refused" && state !== "closed" ? seen.presence : null;
+}
+
+/**
+ * @param {string | null | undefined} topic
+ * @param {any} [reduce] A table of reducers, or one function.
+ * @param {import("./react.js").UseStateOptions} options
+ * @returns {any}
+ */
+export function useSharedState(topic, reduce, { rows, on, onGap } = {}) {
+  const { client, scope } = useProvided();
+  const binding = useMemo(() => new TopicBinding(scope, topic ?? null, follow), [scope, topic]);
+  const latest = useLatest(binding);
+  // A render for another topic may have a function for another type, and other hooks may share this one's copy.
+  const own = useMemo(() => ({ binding, reduce, rows, onGap, group: null }), [binding]);
+  useInsertionEffect(() => {
+    Object.assign(own, { reduce, rows, onGap });
+    own.group?.offer(reduce);
+  });
+  // A hook whose reducers come to differ from those of its group gets a copy of its own, and keeps it.
+  const [apart, setApart] = useState(null);
+  const isApart = apart === own;
+  const callListener = useListeners(on);
+  const names = isTable(reduce) ? JSON.stringify(Object.keys(reduce).sort()) : null;
+  const [shown, setShown] = useState({ binding, view: LOADING });
+  useEffect(() => {
+    if (client === null || binding.topic === null) return undefined;
+    const groups = isApart ? new Set() : binding.scope.groups;
+    const group = (own.group = ReducerGroup.join(groups, binding.topic, own.reduce));
+    const { unsubscribe } = binding.subscribe(client, {
+      reduce: group.forwarders(),
+      kind: group,
+      rows: own.rows,
+      onEvent: (/** @type {any} */ event, /** @type {object} */ info) =>
+        latest.current === binding && !binding.scope.isOver && callListener(event, info),
+      onGap: (/** @type {any} */ gap) => latest.current === binding && own.onGap?.(gap),
+      onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
+    });
+    return () => {
+      unsubscribe();
+      group.leave();
+      own.group = null;
+    };
+  }, [client, binding, own, latest, names, isApart, callListener]);
+  useEffect(() => {
+    if (own.group?.has(own.reduce) === false) setApart(own);
+  });
+  // The prop `client` may be one of an earlier script.
+  useEffect(() => binding.channel?.shared.wantRows?.(rows), [binding, rows]);
+  const view = shown.binding === binding && !hasEnded(scope) ? shown.view : LOADING;
+  return {
+    ...view,
+    change: names === null ? binding.actions.ask : binding.changeByName,
+    ...binding.calls,
+    ...binding.paging,
+  };
+}
+
+/** What one `useChannel` has read of one topic, as one user. */
+class Reading {
+  view = FIRST_VIEW;
+  bookmark = undefined;
+  keep = 0;
+  /** False once the component is gone, or reads something else. */
+  isCurrent = true;
+  /** How many items the lists may have beyond `keep`, because the page has asked for older ones. */
+  extra = 0;
+  /** @type {boolean | undefined} */
+  hasOlder = undefined;
+  /** @type {string | undefined} The position at which the lists begin, if that is known. */
+  #start = undefined;
+  /** @type {Promise<void> | null} */
+  #loading = null;
+  #setShown;
+
+  /**
+   * @param {TopicBinding} binding
+   * @param {number} history
+   * @param {(shown: object) => void} setShown
+   */
+  constructor(binding, history, setShown) {
+    this.binding = binding;
+    this.history = history;
+    this.#setShown = setShown;
+  }
+
+  /** @type {(count?: unknown) => Promise<void>} It may be the handler of a click. */
+  older = async (count) => {
+    const wanted = typeof count === "number" ? count : OLDER_EVENTS;
+    if (!Number.isInteger(wanted) || wanted < 1) throw new RangeError("`older` needs a whole number, at least 1");
+    if (this.binding.channel === null || this.keep === 0) return;
+    await (this.#loading ??= this.#loadOlder(wanted).finally(() => (this.#loading = null)));
+  };
+
+  /** @param {object} change */
+  show(change) {
+    this.view = { ...this.view, ...change, hasOlder: this.hasOlder ?? false };
+    this.#setShown({ reading: this, view: this.view });
+  }
+
+  /** @type {(name: "events" | "messages", item: any) => void} */
+  add(name, item) {
+    // An older page may have had an item that was still waiting for a listener.
+    if (this.keep === 0 || (this.extra > 0 && this.view[name].some(({ id }) => id === item.id))) return;
+    const list = inserted(this.view[name], item);
+    // A page that is on its way must still join the list.
+    const excess = this.#loading === null ? Math.max(0, list.length - this.keep - this.extra) : 0;
+    if (excess > 0) {
+      this.hasOlder = true;
+      this.#start = undefined;
+    }
+    this.show({ [name]: list.slice(excess) });
+  }
+
+  /** @param {number} count */
+  async #loadOlder(count) {
+    const { scope, topic } = this.binding;
+    // The hook's own listener would skip what it has had, although `keep` may have dropped that.
+    const pager = scope.client.subscribe(topic, /** @type {object} */ ({ lasts: true, onError() {} }));
+    try {
+      // The history lacks the notices of a state's version, which are among the messages.
+      const shown = this.view.events.length > 0 ? this.view.events : this.view.messages;
+      let known = this.#start === undefined ? shown.length : 0;
+      for (let missing = count; missing > 0;) {
+        const page = await pager.history({ limit: Math.min(PAGE_LIMIT, known + missing), before: this.#start });
+        if (!this.isCurrent || hasEnded(scope)) return;
+        const messages = prepended(
+          this.view.messages,
+          page.messages.map((item) => ({ ...item, history: true })),
+        );
+        missing -= messages.length - this.view.messages.length;
+        known = Math.max(0, known - page.messages.length);
+        this.hasOlder = page.older === "kept" && page.start !== this.#start;
+        this.#start = page.start;
+        this.extra = messages.length;
+        this.show({ messages, events: prepended(this.view.events, page.events ?? []) });
+        if (!this.hasOlder) return;
+      }
+    } finally {
+      pager.unsubscribe();
+    }
+  }
+}
+
+/** The hooks that share one copy of a state. They have the very same functions: equal code may capture other values. */
+class ReducerGroup {
+  #members = 0;
+  #groups;
+  #topic;
+  #reduce;
+
+  /**
+   * @param {Set<ReducerGroup>} groups
+   * @param {string} topic
+   * @param {any} reduce
+   */
+  constructor(groups, topic, reduce) {
+    this.#groups = groups.add(this);
+    this.#topic = topic;
+    this.#reduce = reduce;
+  }
+
+  /** @type {(groups: Set<ReducerGroup>, topic: string, reduce: any) => ReducerGroup} */
+  static join(groups, topic, reduce) {
+    const known = [...groups].find((group) => group.#topic === topic && group.has(reduce));
+    const group = known ?? new ReducerGroup(groups, topic, reduce);
+    group.#members += 1;
+    return group;
+  }
+
+  leave() {
+    this.#members -= 1;
+    if (this.#members === 0) this.#groups.delete(this);
+  }
+
+  /** @type {(reduce: any) => void} Takes the new reducers of a hook that is alone. No other hook can join it then. */
+  offer(reduce) {
+    if (this.#members > 1 || this.has(reduce)) return;
+    this.#reduce = reduce;
+    this.#groups.delete(this);
+  }
+
+  /** @type {(reduce: any) => boolean} */
+  has(reduce) {
+    const own = this.#reduce;
+    if (!isTable(own) || !isTable(reduce)) return (own ?? null) === (reduce ?? null);
+    return Object.keys({ ...own, ...reduce }).every((name) => own[name] === reduce[name]);
+  }
+
+  /** @returns {any} Reducers that call the group's latest ones. */
+  forwarders() {
+    if (!isTable(this.#reduce)) return this.#reduce && ((/** @type {any[]} */ ...args) => this.#reduce(...args));
+    const forwarder =
+      (/** @type {string} */ name) =>
+      (/** @type {any[]} */ ...args) =>
+        this.#reduce[name](...args);
+    return Object.fromEntries(Object.keys(this.#reduce).map((name) => [name, forwarder(name)]));
+  }
+}
+
+/** @type {(reduce: unknown) => boolean} */
+function isTable(reduce) {
+  return typeof reduce === "object" && reduce !== null;
+}
+
+/**
+ * Returns a function that calls a listener of the option `on`. A render without that listener ends the wait for it.
+ * @type {(on: any) => (event: { name: string, data: any }, info: { id?: string }) => unknown}
+ */
+function useListeners(on) {
+  const latest = useLatest(on);
+  const awaited = useRef(null);
+  useEffect(() => {
+    if (awaited.current !== null && !on?.[awaited.current.name]) awaited.current.resolve();
+  });
+  return useCallback(
+    ({ name, data }, info) => {
+      // Otherwise an event named "toString" would have a listener.
+      const result = Object.keys(latest.current ?? {}).includes(name) ? latest.current[name]?.(data, info) : undefined;
+      if (typeof result?.then !== "function" || info.id === undefined) return result;
+      return Promise.race([result, new Promise((resolve) => (awaited.current = { name, resolve }))]);
+    },
+    [latest],
+  );
+}
+
+/** @type {(list: any[], page: any[]) => any[]} Returns the list with those items of a page that come before it. */
+function prepended(list, page) {
+  const known = new Set(list.map(({ id }) => id));
+  return [...page.filter(({ id, order }) => !known.has(id) && !(order > list[0]?.order)), ...list];
+}
+
+/** @type {(list: any[], item: { order?: string, [field: string]: unknown }) => any[]} Returns the list with an item in its place. One without a sort key comes last. */
+function inserted(list, item) {
+  let at = list.length;
+  while (at > 0 && list[at - 1].order > item.order) at -= 1;
+  return [...list.slice(0, at), item, ...list.slice(at)];
+}
+
+/** @type {(list: any[], count: number) => any[]} */
+function useLast(list, count) {
+  return useMemo(() => (list.length > count ? list.slice(list.length - count) : list), [list, count]);
+}
+
+/** @type {(client: any, topic: string, options: any) => any} Returns a shared state in the shape of a channel. */
+function follow(client, topic, { reduce, ...options }) {
+  const shared = client.follow(topic, reduce, options);
+  return {
+    shared,
+    call: shared.call,
+    callFleeting: shared.callFleeting,
+    ask: shared.change.bind(shared),
+    unsubscribe: () => shared.close(),
+  };
+}
+
+/** The functions of a hook for one topic and one user. They outlast the component, and may come before its effect. */
+class TopicBinding {
+  /** @type {{ client: any, channel: any } | null} */
+  #last = null;
+
+  /**
+   * @param {UserScope} scope
+   * @param {string | null} topic
+   * @param {(client: any, topic: string, options: object) => any} open
+   */
+  constructor(scope, topic, open = (client, name, options) => client.subscribe(name, options)) {
+    this.open = open;
+    this.scope = scope;
+    this.topic = topic;
+    this.paging = {
+      older: (/** @type {number} */ rows) => this.channel?.shared.older(rows) ?? Promise.resolve(),
+      shrink: (/** @type {number} */ rows) => this.channel?.shared.shrink(rows),
+    };
+    // These two are `async`, so that the console shows a rejection that nobody handles.
+    /** @type {(name: string, data?: any, options?: object) => Promise<any>} */
+    const call = async (name, data, options) => this.#write((channel, left) => channel.call(name, data, left), options);
+    /** @type {typeof call} */
+    this.changeByName = async (name, data, options) => {
+      return this.#write(({ shared }, left) => shared.changeByName(name, data, left), options);
+    };
+    this.calls = {
+      call,
+      callFleeting: (/** @type {string} */ name, /** @type {any} */ data) =>
+        this.channel?.callFleeting(name, data) ?? false,
+    };
+    this.actions = {
+      push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),
+      ask: (/** @type {any} */ message, /** @type {any} */ options) => {
+        return this.#write((channel, left) => channel.ask(message, left), options);
+      },
+      pushFleeting: (/** @type {any} */ message) => this.channel?.pushFleeting(message) ?? false,
+    };
+  }
+
+  /** @type {(client: any, options: object) => any} */
+  subscribe(client, options) {
+    const channel = this.open(client, this.topic, Object.assign(options, { lasts: true }));
+    this.#last = { client, channel };
+    sendWaiting(this.scope);
+    return channel;
+  }
+
+  get channel() {
+    const { client, isOver, isCleaningUp } = this.scope;
+    return (!isOver || isCleaningUp()) && this.#last?.client === client ? this.#last.channel : null;
+  }
+
+  /** @type {(send: (channel: any, options?: WriteOptions) => Promise<any>, options?: WriteOptions) => Promise<any>} */
+  #write(send, options) {
+    const { scope, channel } = this;
+    if (channel !== null && scope.waiting.length === 0) return send(channel, options);
+    const written = new Promise((resolve, reject) => {
+      if (this.topic === null) reject(new ConnectionError("the channel has no topic"));
+      else addWaiting(scope, { binding: this, send, resolve, reject }, options);
+    });
+    written.catch(() => {});
+    // Later, because the component's own effect may be about to run.
+    setTimeout(() => flush(scope));
+    return written;
+  }
+}
+
+/**
+ * Lets a push wait for its channel. Its timeout and its signal count from now on.
+ * @type {(scope: UserScope, write: Write, options?: WriteOptions) => void}
+ */
+function addWaiting({ waiting }, { binding, send, resolve, reject }, options) {
+  const { timeout, signal } = options ?? {};
+  const since = performance.now();
+  const giveUp = (/** @type {Error} */ why) => {
+    waiting.splice(waiting.indexOf(write), 1);
+    write.reject(why);
+  };
+  const abort = () => giveUp(signal.reason ?? new DOMException("the call was aborted", "AbortError"));
+  const expire = () => giveUp(new TimeoutError(`no answer came within ${timeout} ms`));
+  // `setTimeout` fires at once for a longer delay.
+  const timer = typeof timeout === "number" && timeout < 2 ** 31 ? setTimeout(expire, timeout) : undefined;
+  const stop = () => {
+    clearTimeout(timer);
+    signal?.removeEventListener("abort", abort);
+  };
+  /** @type {Write} */
+  const write = {
+    binding,
+    resolve,
+    send: (/** @type {any} */ channel) => {
+      stop();
+      const left = Math.max(1, Math.round(timeout - (performance.now() - since)));
+      return send(channel, timer === undefined ? options : { ...options, timeout: left });
+    },
+    reject: (why) => {
+      stop();
+      reject(why);
+    },
+  };
+  signal?.addEventListener("abort", abort);
+  waiting.push(write);
+  if (signal?.aborted) abort();
+}
+
+/**
+ * Sends the pushes that wait, up to the first whose hook has no channel.
+ * @param {UserScope} scope
+ */
+function sendWaiting({ waiting }) {
+  while (waiting[0]?.binding.channel) {
+    const { binding, send, resolve } = waiting.shift();
+    resolve(send(binding.channel));
+  }
+}
+
+/**
+ * Sends or rejects all pushes that wait, unless there is no client yet.
+ * @param {UserScope} scope
+ */
+function flush(scope) {
+  const { client, isOver, waiting } = scope;
+  if (isOver)
+    for (const { reject } of waiting.splice(0))
+      reject(new ConnectionError("the client of this channel is gone, or is another user now"));
+  sendWaiting(scope);
+  // The remaining pushes belong to components that are hidden or unmounted.
+  while (client !== null && !scope.isOver && waiting.length > 0) waiting[0].binding.subscribe(client, {}).unsubscribe();
+}
+
+/**
+ * Renews the client when the prop `user` changes. Until then it returns null, because the client has another user's data.
+ * @param {UserScope["client"]} client
+ * @param {unknown} user Null for nobody, and undefined without the prop.
+ * @returns {UserScope["client"]}
+ */
+function useClientFor(client, user) {
+  const [, renderAgain] = useReducer(() => ({}), {});
+  const isTheirs = isClientFor(client, user);
+  useEffect(() => {
+    if (client === null || user === undefined) return undefined;
+    const before = USERS.get(client);
+    USERS.set(client, user);
+    if (before !== undefined && before !== user) {
+      client.renew({ forget: /** @type {boolean} */ (whatToForget(client, before, user)) });
+      FIRST_NAMED.delete(client);
+    }
+    if (!isTheirs) renderAgain();
+    const noteUser = () => {
+      if (client.user !== null && !FIRST_NAMED.has(client)) FIRST_NAMED.set(client, client.user);
+    };
+    noteUser();
+    return client.on("state", noteUser);
+  }, [client, user, isTheirs]);
+  return isTheirs ? client : null;
+}
+
+/**
+ * Returns the option `forget` for a change of the prop `user`. Only a sign-out discards what other tabs have saved,
+ * because after a sign-in that may be the new user's.
+ * @type {(client: UserScope["client"], before: unknown, user: unknown) => boolean | "page"}
+ */
+function whatToForget(client, before, user) {
+  if (user === null) return true;
+  // Before its first user, a page may hold that user's saved session.
+  if (client.user === null) return before === null ? false : "page";
+  const hasFollowedAnotherTab = client.user !== (FIRST_NAMED.get(client) ?? client.user);
+  return hasFollowedAnotherTab ? false : "page";
+}
+
+/** @type {(client: UserScope["client"], user: unknown) => boolean} */
+function isClientFor(client, user) {
+  return user === undefined || USERS.get(client) === undefined || USERS.get(client) === user;
+}
+
+/**
+ * Returns the current user scope. A new one begins with another source, and whenever the page or the client has another user.
+ * @param {UserScope["client"]} client
+ * @param {unknown} source
+ * @param {unknown} user
+ * @returns {UserScope}
+ */
+function useUserScope(client, source, user) {
+  const [counter] = useState(() => new ScopeCounter());
+  const generation = useSyncExternalStore(counter.subscribe, counter.read, counter.read);
+  const scope = useMemo(() => newScope(generation), [source, user, generation]);
+  const latestUser = useLatest(user);
+  // Neither StrictMode nor `<Activity>` ends these effects, and they run before all others.
+  useInsertionEffect(() => void (scope.client = client), [scope, client]);
+  useInsertionEffect(() => {
+    counter.scope = scope;
+    scope.isOver = false;
+    return () => end(scope);
+  }, [scope]);
+  useEffect(() => {
+    if (client === null) return undefined;
+    let maySend = true;
+    const isSameUser = () => latestUser.current === user && isClientFor(client, user) && client.user === scope.user;
+    scope.isCleaningUp = () => maySend && isSameUser();
+    const change = () => {
+      maySend = false;
+      if (scope.isOver) return;
+      end(scope);
+      counter.changed();
+    };
+    // The first hello of a new client calls no `onUser`.
+    const compare = () => {
+      if (client.user === null) return;
+      scope.user ??= client.user;
+      scope.identifiedClient = client;
+      if (hasEnded(scope)) change();
+    };
+    const stops = [client.on("user", change), client.on("state", compare)];
+    compare();
+    flush(scope);
+    return () => {
+      stops.forEach((stop) => stop());
+      // The clean-ups of the children follow this one.
+      queueMicrotask(() => (maySend = false));
+    };
+  }, [scope, client]);
+  return scope;
+}
+
+/** @type {(generation: number) => UserScope} */
+function newScope(generation) {
+  const nobody = { client: null, user: null, identifiedClient: null };
+  return { ...nobody, generation, isOver: false, isCleaningUp: () => false, groups: new Set(), waiting: [] };
+}
+
+/** Counts user scopes. It is an external store, because React may put off a change of state behind a render for the next user. */
+class ScopeCounter {
+  /** @type {UserScope | null} The user scope on the screen. */
+  scope = null;
+  changed = () => {};
+  read = () => (this.scope === null ? 0 : this.scope.generation + Number(hasEnded(this.scope)));
+  subscribe = (/** @type {() => void} */ changed) => {
+    this.changed = changed;
+    return () => (this.changed = () => {});
+  };
+}
+
+/** @type {(scope: UserScope) => boolean} Returns true if a scope is over, even before the provider has learned of the next user. */
+function hasEnded({ isOver, identifiedClient, user }) {
+  return isOver || (identifiedClient !== null && identifiedClient.user !== user);
+}
+
+/** @param {UserScope} scope */
+function end(scope) {
+  scope.isOver = true;
+  flush(scope);
+}
+
+/**
+ * Connects again for the callbacks, the token and the watch list of a connection, if they come after the client.
+ * @param {UserScope["client"]} client
+ * @param {import("./exosphere.js").Options<any, any>} options
+ * @param {unknown} user
+ */
+function useLateOptions(client, { parameters, token, onPresence, watch }, user) {
+  const wantsPresence = onPresence !== undefined;
+  const login = JSON.stringify([parameters !== undefined, typeof token === "function" || token || null]);
+  const lastLogin = useRef(login);
+  useEffect(() => {
+    // For another user, `useClientFor` renews the client.
+    if (lastLogin.current !== login && isClientFor(client, user)) client?.renew();
+    lastLogin.current = login;
+  }, [client, login, user]);
+  const watched = JSON.stringify(watch ?? null);
+  const lastWatched = useRef(watched);
+  useEffect(() => {
+    if (client === null || lastWatched.current === watched) return;
+    lastWatched.current = watched;
+    client.watch(JSON.parse(watched) ?? undefined);
+  }, [client, watched]);
+  useEffect(() => (wantsPresence ? client?.on("presence", () => {}) : undefined), [client, wantsPresence]);
+}
+
+function useProvided() {
+  const provided = useContext(Context);
+  if (provided === undefined) throw new Error("exosphere's hooks need an <ExosphereProvider> above them");
+  return provided;
+}
+
+/**
+ * Returns a reference to the value of the last render. The effects of children see it, too.
+ * @template T
+ * @param {T} value
+ * @returns {{ current: T }}
+ */
+function useLatest(value) {
+  const latest = useRef(value);
+  useInsertionEffect(() => {
+    latest.current = value;
+  });
+  return latest;
+}
+
+/**
+ * Gives `options` the callbacks of the last render, also those that come later.
+ * @param {{ current: object }} latest
+ * @param {object} options
+ * @param {() => boolean} isCurrent While this is false, the callbacks do nothing.
+ * @param {object} own Callbacks that take the place of the component's.
+ * @returns {any}
+ */
+function forward(latest, options, isCurrent = () => true, own = {}) {
+  for (const name of CALLBACKS) {
+    const get = () =>
+      isCurrent() ? (own[name] ?? latest.current[name]) : name === "onError" ? undefined : own[name] && (() => {});
+    Object.defineProperty(options, name, { get });
+  }
+  return options;
+}
