@@ -69,8 +69,8 @@ check_parts() {
     done
 }
 
-# The released commits, the oldest first.
-RELEASED=(31edf74 b0ac285 784da0be f88091c8 3fd43d68 c314758e f73b5736)
+# The releases from which the upgrade check starts, the oldest first: 0.2.0 and 0.2.1.
+RELEASED=(f73b5736 0c105a58)
 
 # The tests of `tests/whole` that take `FIRST` and `SEEDS`.
 WHOLE_RUNS=(absences::nothing apart:: channels::rights deploys::ready deploys::stops::each keys:: licensed::a_customer

@@ -3,14 +3,12 @@
 #
 #     bash tests/upgrade-licensed.sh OLD_CHAT NEW_CHAT LICENSE_TOOL
 #
-# It takes about a minute, and needs curl. Set `IS_RECENT=1` for `c314758e` or later. Those nodes would use a spare seat,
-# and cut no node off for its licence.
+# It takes about a minute, and needs curl.
 set -euo pipefail
 
 old=$(realpath "$1")
 new=$(realpath "$2")
 tool=$(realpath "$3")
-is_recent=${IS_RECENT:-0}
 folder=$(mktemp -d)
 cd "$folder"
 declare -A pids
@@ -51,7 +49,7 @@ answers() {
     [[ -n $url ]] && answer=$(curl -si --noproxy '*' --max-time 5 "$url/healthz") && [[ $answer == HTTP/1.1\ $2 ]]
 }
 
-# Released nodes print their address only once they have a seat, and the oldest have no /healthz.
+# Released nodes print their address only once they have a seat.
 old_serves() {
     grep -qs '^listening' "$1.out"
 }
@@ -64,9 +62,8 @@ is_refused() {
     ((status == 3))
 }
 
-for key in a b; do "$tool" keygen --out $key > /dev/null; done
-"$tool" issue --key a/vendor.key --customer Example --nodes 2 --spare $((1 - is_recent)) --days 365 --out two > /dev/null
-"$tool" issue --key b/vendor.key --customer Example --nodes 4 --days 365 --out four > /dev/null
+"$tool" keygen --out a > /dev/null
+"$tool" issue --key a/vendor.key --customer Example --nodes 2 --spare 0 --days 365 --out two > /dev/null
 
 echo "old and new nodes share the seats of a new licence, and no spare seat"
 start old1 "$old" --license two
@@ -85,19 +82,3 @@ stop old1
 eventually answers new2 '200*'
 stop new2
 stop new1
-
-if ((is_recent)); then exit 0; fi
-
-echo "new nodes that old nodes cut off are not ready until those have stopped"
-for node in old2 old3; do
-    start $node "$old" --license two
-    eventually old_serves $node
-done
-for node in new3 new4; do start $node "$new" --license-key b/vendor.pub --license four; done
-for node in new3 new4; do eventually answers $node '200*'; done
-for node in new3 new4; do eventually answers $node '503*licence*'; done
-stop old2
-stop old3
-for node in new3 new4; do eventually answers $node '200*'; done
-stop new3
-stop new4

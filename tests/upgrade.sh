@@ -3,14 +3,15 @@
 #
 #     bash tests/upgrade.sh [COMMIT]
 #
+# The commit is 0.2.0 (`f73b5736`) or a later one, by default 0.2.1 (`0c105a58`).
+#
 # Three nodes of the commit's example `chat` run with stores on the loopback interface. The example `torture` drains
 # one after the other, and starts the current `chat` on its store. It fails if a message is lost or comes twice, or if
 # the nodes do not form one cluster after each step. Then `upgrade-licensed.sh` runs both versions under a licence.
-# If the commit has `App`, `upgrade.mjs` also upgrades one while clients make calls. That needs Node, and
-# `npm ci --prefix tests/clients`.
+# `upgrade.mjs` also upgrades an `App` while clients make calls. That needs Node, and `npm ci --prefix tests/clients`.
 #
-# `bash .ci/release upgrade` runs this for the oldest and the newest release. The commit's programs stay in
-# `target/released`. Two variables concern the current programs:
+# `bash .ci/release upgrade` runs this for the oldest and the newest commit in `RELEASED`. The commit's programs stay
+# in `target/released`. Two variables concern the current programs:
 #
 #     PROFILE             their cargo profile, by default `test`
 #     EXAMPLES_ARE_BUILT  if set, the workspace's examples and binaries are built already
@@ -18,7 +19,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 root=$PWD
-commit=$(git rev-parse --short=12 --verify "${1:-f73b5736}^{commit}")
+commit=$(git rev-parse --short=12 --verify "${1:-0c105a58}^{commit}")
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 released=$target/released
 old_chat=$released/chat-$commit
@@ -29,12 +30,14 @@ case $profile in
     *) current=$target/$profile ;;
 esac
 
-has_app=0
-if git merge-base --is-ancestor f73b5736 "$commit"; then has_app=1; fi
+if ! git merge-base --is-ancestor f73b5736 "$commit"; then
+    echo "cannot upgrade from $commit: name f73b5736, which is 0.2.0, or a later commit" >&2
+    exit 2
+fi
 
 # All commits share one target folder, so their dependencies are built once. Cargo detects changes by the times of
 # files: without `--touch`, it would take the build of another commit for fresh.
-if [[ ! -x $old_chat || ($has_app == 1 && ! -x $old_app) ]]; then
+if [[ ! -x $old_chat || ! -x $old_app ]]; then
     rm -rf "$released/source"
     mkdir -p "$released/source"
     git archive "$commit" | tar -x --touch -C "$released/source"
@@ -45,15 +48,12 @@ if [[ ! -x $old_chat || ($has_app == 1 && ! -x $old_app) ]]; then
         # Dependencies are shared only if their profiles are the same, so each commit gets ours.
         sed -i '/^\[profile\./,/^$/d' Cargo.toml
         sed -n '/^\[profile\.dev/,/^$/p' "$root/Cargo.toml" >> Cargo.toml
-        examples=(--example chat)
-        if ((has_app)); then
-            cp "$root/tests/released/f73b5736/app.rs" examples/released-app.rs
-            examples+=(--example released-app)
-        fi
+        cp "$root/tests/released/f73b5736/app.rs" examples/released-app.rs
+        examples=(--example chat --example released-app)
         CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked "${examples[@]}" --target-dir "$released/target"
     )
     mv "$released/target/debug/examples/chat" "$old_chat"
-    if ((has_app)); then mv "$released/target/debug/examples/released-app" "$old_app"; fi
+    mv "$released/target/debug/examples/released-app" "$old_app"
 fi
 
 # These options are those of `tests/all.sh --build`, whose build is used again.
@@ -65,13 +65,9 @@ fi
 "$current/examples/torture" --upgrade-from "$old_chat" \
     --nodes 3 --rounds 3 --fault drain --store --rate 200
 
-if ((has_app)); then
-    # A commit between releases has no script in `tests/released`.
-    script=${commit:0:8}
-    [[ -d tests/released/script/$script ]] || script=f73b5736
-    node tests/clients/drivers/script/upgrade.mjs "$old_app" "$current/released-app" "$script"
-fi
+# A commit between releases has no script in `tests/released`.
+script=${commit:0:8}
+[[ -d tests/released/script/$script ]] || script=f73b5736
+node tests/clients/drivers/script/upgrade.mjs "$old_app" "$current/released-app" "$script"
 
-is_recent=0
-if git merge-base --is-ancestor c314758e "$commit"; then is_recent=1; fi
-IS_RECENT=$is_recent bash tests/upgrade-licensed.sh "$old_chat" "$current/examples/chat" "$current/examples/license"
+bash tests/upgrade-licensed.sh "$old_chat" "$current/examples/chat" "$current/examples/license"
