@@ -163,6 +163,7 @@ impl BoundSession {
             // If the other nodes took this node for dead during the pause, one of them has handled the push.
             if !self.try_wait_before_retry(&result, pause).await
                 || !hub.read(|core| core.replica().is_open_push(id, key))
+                || self.has_left_unfit_node()
             {
                 break;
             }
@@ -175,6 +176,15 @@ impl BoundSession {
         self.has_handed_over_push
             .store(self.session.directory().clients.is_cancelled(), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns whether this node has sent the client away, and another one has it now. A retry belongs there.
+    fn has_left_unfit_node(&self) -> bool {
+        let hub = self.session.hub();
+        let is_elsewhere = |core: &Core| {
+            core.replica().session(self.id()).is_some_and(|session| session.claim.node != core.id())
+        };
+        hub.join_status().why_unfit().is_some() && hub.read(is_elsewhere)
     }
 
     /// Returns the scope in which a push's key is unique. It follows from the facts that the accepting node has

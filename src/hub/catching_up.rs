@@ -81,11 +81,11 @@ impl Hub {
         Some(why.to_owned())
     }
 
-    /// Returns what this node waits for before it is first ready, or since it has lost its licensed seat.
+    /// Returns what this node waits for before it is first ready, or since it has become unfit for clients.
     pub(crate) fn why_starting(&self) -> Option<String> {
         let obstacle = self.join_status().obstacle(clock::now());
         let why = obstacle.map(str::to_owned).or_else(|| self.why_behind());
-        why.or_else(|| self.join_status().lacking_seat())
+        why.or_else(|| self.join_status().why_unfit())
     }
 
     /// Returns the status of this node's search for its cluster.
@@ -131,21 +131,21 @@ impl Hub {
     /// Waits until this node is first ready: for a few seconds while it searches for its cluster, and then for
     /// `catch_up_timeout`. Returns the reason if the node is still not ready.
     ///
-    /// A node that has caught up, but has no licensed seat, is not ready either. `None` means that the node is ready.
+    /// A node that has caught up, but is unfit for clients, is not ready either. `None` means that the node is ready.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
     pub(crate) async fn until_ready(&self, catch_up_timeout: Duration) -> Option<String> {
         if self.has_caught_up() {
-            return self.join_status().lacking_seat();
+            return self.join_status().why_unfit();
         }
         // Boxed, because each request has this future.
         Box::pin(async {
             self.until_phase(|phase| phase != Phase::Searching).await;
             let ready =
                 timeout(catch_up_timeout, self.until_phase(|phase| phase == Phase::Ready)).await;
-            if ready.is_ok() { self.join_status().lacking_seat() } else { self.why_starting() }
+            if ready.is_ok() { self.join_status().why_unfit() } else { self.why_starting() }
         })
         .await
     }

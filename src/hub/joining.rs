@@ -28,6 +28,8 @@ pub(crate) struct JoinStatus {
     reachability: Mutex<Reachability>,
     /// Why the node has no licensed seat, if it has none. Unlike the rest, this can come back.
     lacking_seat: RwLock<Option<String>>,
+    /// Why the node leaves its clients to peers that have the database, if it does. This can come back too.
+    lacking_database: RwLock<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -115,9 +117,15 @@ impl JoinStatus {
         *self.lacking_seat.write() = why;
     }
 
-    /// Returns why the node has no licensed seat, if it has none.
-    pub(crate) fn lacking_seat(&self) -> Option<String> {
-        self.lacking_seat.read().clone()
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn set_lacking_database(&self, why: Option<String>) {
+        *self.lacking_database.write() = why;
+    }
+
+    /// Returns why a node that has joined sends its clients to other nodes, if it does: it has no licensed seat, or it
+    /// alone lacks the database.
+    pub(crate) fn why_unfit(&self) -> Option<String> {
+        self.lacking_seat.read().clone().or_else(|| self.lacking_database.read().clone())
     }
 
     /// Returns whether the node has yet to meet its cluster, or as many nodes as that must have.

@@ -55,6 +55,7 @@ impl CountKey {
             incident,
             Incident::BeforeCommit
                 | Incident::CertificateExpiry
+                | Incident::Database
                 | Incident::LicenseFile
                 | Incident::SecondRun
                 | Incident::TlsFile
@@ -98,10 +99,14 @@ impl Warnings {
 
     /// Notes the result of checking one of the node's files. A good result ends the file's warning.
     pub(crate) fn note_file(&self, incident: Incident, path: &Path, problem: Option<impl Display>) {
-        if let Some(why) = problem {
-            self.note(incident, path.display(), why);
-        } else {
-            self.end(incident, path.display());
+        self.set(incident, path.display(), problem);
+    }
+
+    /// Notes an incident if there is a `problem`, and otherwise ends its warning.
+    pub(crate) fn set(&self, incident: Incident, who: impl Display, problem: Option<impl Display>) {
+        match problem {
+            Some(why) => self.note(incident, who, why),
+            None => self.end(incident, who),
         }
     }
 
@@ -224,8 +229,11 @@ incidents! {
         a gap: give such events keys, with `emit_once` or `publish_once`";
     BeforeCommit, "before_commit": "a handler that takes `Tx` has acted before its commit, which a rollback cannot undo: \
         use `tx.emit`, `tx.invalidate` or `tx.recheck`";
-    Relay, "relay": "the relay is stuck, so committed events wait in PostgreSQL: look at the database, and at this \
-        node's way to it";
+    Database, "database": "work waits for PostgreSQL";
+    Schema, "schema": "the database has an old schema, which lets roles emit that may only read, and is slow with bulks: \
+        call `postgres::install` as its owner, or run `postgres::SCHEMA` as a migration";
+    Relay, "relay": "the relay is behind, so committed events wait in PostgreSQL: look for a bulk, at the warnings \
+        `database` and `overload`, and at the error here";
     RelayRefused, "relay_refused": "a topic does not take a committed event. The relay drops it, unless only the limit \
         of topics is in the way";
     Change, "change": "a committed change or its answer could not be sent, so clients got only its version: correct the \

@@ -1,20 +1,37 @@
 //! [`Database`]: runs handlers and loads in PostgreSQL transactions. Their events go through a table, the *outbox*,
 //! which the [`Relay`] publishes.
 
-mod connection;
+mod backlog;
+mod calls;
+mod chores;
+mod connections;
+mod floor;
+mod health;
 mod id_ranges;
+mod lease;
+mod line;
 mod outbox;
+mod reader;
 mod record;
 mod relay;
+mod roles;
 mod schema;
+mod sql;
 mod status;
+mod survey;
+mod transaction;
 mod turns;
 mod tx;
+mod watchlist;
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use futures_util::future::{BoxFuture, join_all};
-use sqlx::{PgPool, Row as _};
+use futures_util::future::BoxFuture;
+use sqlx::{PgPool, Row as _, postgres::PgRow};
 use tokio::{
     sync::{Notify, Semaphore},
     time::timeout,
@@ -22,38 +39,42 @@ use tokio::{
 
 pub(crate) use self::relay::Relay;
 use self::{
-    connection::{Transaction, quote},
+    connections::Connections,
+    health::Trouble,
+    line::Line,
     record::CallRecord,
+    roles::Roles,
+    sql::quote,
     status::RelayStatus,
+    transaction::{Topics, Transaction},
     turns::Turns,
-    tx::AfterCommit,
 };
 pub use self::{
     schema::{SCHEMA, SchemaError, install},
     tx::Tx,
 };
 use super::{
-    App, HandlerError, Result, Retry, Versioned,
-    functions::CallReason,
+    App, Result, Retry, Versioned,
     transactions::{CallAnswer, TransactionalCall, TransactionalLoad, Transactions},
 };
 use crate::{
-    api::{
-        handler::{ErrorOrigin, SqlFault},
-        session::ClusterHandle,
-        users::User,
-    },
-    base::clock,
-    hub::CurrentCall,
+    api::handler::{ErrorOrigin, SqlFault},
+    base::{Tasks, clock},
+    hub::{Incident, Warnings},
     id::TopicName,
-    proto::Recipients,
 };
+
+/// After how long without any answer of the database a run is given up, so that another node can try.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
+
+/// The subject of the warning about an old schema.
+const OLD_SCHEMA: &str = "revision 1";
 
 impl<S> App<S> {
     /// Lets handlers and loads take a [`Tx`] from this pool, and publishes the events that the database commits.
     ///
     /// The node does not start unless the database has the [schema](install). Of merged applications, only one calls
-    /// this. The simulator has no sockets, so there a function that takes `Tx` fails.
+    /// this. The simulator has no sockets, so it refuses a function that takes `Tx`.
     pub fn postgres(mut self, pool: PgPool) -> Self {
         self.apps.pools.push(pool);
         self
@@ -62,137 +83,154 @@ impl<S> App<S> {
 
 /// The application's database, as one node uses it.
 pub(crate) struct Database {
-    pool: PgPool,
-    /// One less than the pool has connections. So a handler can also use the pool itself, without a deadlock.
-    permits: Semaphore,
+    connections: Arc<Connections>,
+    line: Line,
+    roles: Arc<Roles>,
     turns: Turns,
+    /// The right to wait in the database for a topic that was locked before.
+    patience: Semaphore,
     committed: Notify,
     pub(crate) status: RelayStatus,
 }
 
 impl Database {
     pub(crate) fn new(pool: PgPool) -> Self {
-        let permits = pool.options().get_max_connections().saturating_sub(1).max(1);
-        let permits = Semaphore::new((permits as usize).min(Semaphore::MAX_PERMITS));
+        let connections = Arc::new(Connections::new(pool));
         Self {
-            pool,
-            permits,
+            line: Line::new(Arc::clone(&connections)),
+            connections,
+            roles: Arc::default(),
             turns: Turns::default(),
+            patience: Semaphore::new(1),
             committed: Notify::new(),
             status: RelayStatus::default(),
         }
     }
 
-    async fn run_call(&self, call: TransactionalCall<'_>) -> Result<CallAnswer> {
-        let TransactionalCall { session, data, handler, .. } = call;
-        let (topic, record) = (session.path(), CallRecord::of(&call));
-        let state = call.has_state.then_some(topic);
-        let _turn = match state {
-            Some(topic) => Some(self.turns.wait(topic).await),
-            None => None,
-        };
-        let _permit = self.permits.acquire().await;
-        let mut transaction = Transaction::acquire(&self.pool).await?;
-        if let Some(first) = record.begin(&mut transaction, state).await? {
-            return Ok(first);
-        }
-        if CurrentCall::is_given_up(session.hub()) {
-            return Err(
-                Retry::because("its client gave up while it waited for the database").into()
-            );
-        }
-
-        let (tx, loan) = Tx::lend(transaction, topic, None);
-        let running = handler.call_with(CallReason::Call(session, data), vec![Box::new(tx)]);
-        let result = CurrentCall::in_transaction(running).await;
-        let (mut transaction, after_commit) = loan.end()?;
-        let answer = match result {
-            Ok(outcome) => record.commit(&mut transaction, topic, outcome).await?,
-            Err(error) => return record.roll_back(&mut transaction, error).await,
-        };
-        drop(transaction);
-        self.handle_commit(after_commit, &session.cluster()).await;
-        Ok(answer)
+    /// Looks after the connections. Never ends.
+    pub(crate) async fn maintain(&self, tasks: &Tasks) {
+        tokio::join!(self.line.run(), self.connections.keep_spares(tasks));
     }
 
-    /// Does what has waited for a call's commit. Ignores errors, because nothing may fail a committed call.
-    async fn handle_commit(&self, work: AfterCommit, cluster: &ClusterHandle) {
-        let users: Vec<_> = work.rechecked_users.iter().map(|user| cluster.user(user)).collect();
-        join_all(users.iter().map(User::recheck)).await;
-        self.committed.notify_one();
-        for (topic, message) in work.ephemeral {
-            if let Ok(topic) = cluster.topic(&topic) {
-                let _ = topic.send_fleeting(None, Recipients::Everyone, message);
-            }
+    /// Returns why this node lacks the database, if it does.
+    pub(crate) fn why_lacking(&self, now: Instant) -> Option<String> {
+        self.connections.health.why_lacking(now)
+    }
+
+    /// Raises the warnings that hold now, and ends the others.
+    pub(crate) fn warn(&self, warnings: &Warnings, peer_has_database: bool, now: Instant) {
+        let health = &self.connections.health;
+        let lacking = health.why_lacking(now);
+        if let Some(why) = &lacking {
+            health.handle_trouble(Trouble::Unreachable, Some(why), now);
         }
+        let current = health.warning(now);
+        for trouble in Trouble::ALL {
+            let advice = current.as_ref().filter(|(current, _)| *current == trouble);
+            warnings.set(Incident::Database, trouble.texts().0, advice.map(|(_, advice)| advice));
+        }
+
+        let relay = self.status.report(now);
+        let is_left_to_peer = peer_has_database && lacking.is_some() && !relay.is_active;
+        let why = (self.status.is_stuck(now) && !is_left_to_peer).then(|| {
+            let lag =
+                format!("{} events wait, the oldest for {} s", relay.backlog, relay.age_ms / 1_000);
+            relay.error.unwrap_or(lag)
+        });
+        warnings.set(Incident::Relay, "the outbox", why);
+
+        let is_old = !self.line.has_current_schema();
+        warnings.set(Incident::Schema, OLD_SCHEMA, is_old.then_some("this version has revision 2"));
     }
 
     async fn run_load(&self, load: TransactionalLoad<'_>) -> Result<Versioned> {
-        let _permit = self.permits.acquire().await;
-        let mut transaction = Transaction::acquire(&self.pool).await?;
-        transaction.begin("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY".to_owned()).await?;
-        let version = read_version(&mut transaction, load.topic).await?;
+        let options = "ISOLATION LEVEL REPEATABLE READ READ ONLY";
+        let mut lease = self.connections.begin(options, "exosphere._begin('10s')").await?;
+        let version = read_version(lease.fetch(version_sql(load.topic)).await?)?;
+        let gone = lease.gone();
+        let transaction = Transaction::new(lease, Arc::clone(&self.roles), "", Topics::new());
         let (tx, loan) = Tx::lend(transaction, load.topic, Some(version));
-        let result = load.function.call_with(load.reason, vec![Box::new(tx)]).await;
-        loan.end()?;
+        let running = load.function.call_with(load.reason, vec![Box::new(tx)]);
+        let result = gone.run_until_cancelled(running).await;
+        let mut lease = loan.end()?.lease;
+        let Some(result) = result else { return Err(lease.why_gone().await.into()) };
+        match result.as_ref().map_err(|error| error.origin) {
+            Err(ErrorOrigin::Database(fault)) => lease.roll_back(Some(fault)).await,
+            // The state was read, whatever becomes of the connection.
+            _ => _ = lease.commit("").await,
+        }
         let state = result?;
         if state.version != Some(version) {
             return Err("a load that takes `Tx` must return `tx.versioned(state)`".into());
         }
         Ok(state)
     }
+
+    /// Runs `work`, unless the database stops answering this node. Says which of its errors another run can avoid.
+    async fn supervise<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        const TICK: Duration = Duration::from_secs(1);
+        let health = &self.connections.health;
+        let mut work = pin!(work);
+        let mut was_frozen = false;
+        let result = loop {
+            let began = clock::now();
+            let result = timeout(TICK, work.as_mut()).await;
+            let now = clock::now();
+            was_frozen |= now > began + 2 * TICK;
+            if let Ok(result) = result {
+                break result;
+            }
+            if let Some(why) = health.why_lacking(now)
+                && health.silent_for(now) >= GIVE_UP_AFTER
+            {
+                return Err(
+                    Retry::because(format!("this node cannot use the database: {why}")).into()
+                );
+            }
+        };
+        result.map_err(|error| match error.origin {
+            ErrorOrigin::Database(SqlFault::Idle) if !was_frozen => {
+                "it paused for over 5 s between two statements: call slow services without `Tx`"
+                    .into()
+            }
+            _ => error.retry_if_transient(),
+        })
+    }
 }
 
 impl Transactions for Database {
     fn run<'a>(&'a self, call: TransactionalCall<'a>) -> BoxFuture<'a, Result<CallAnswer>> {
-        Box::pin(async {
-            let (result, was_frozen) = noticing_freezes(self.run_call(call)).await;
-            result.map_err(|error| match error.origin {
-                ErrorOrigin::Database(SqlFault::Idle) if !was_frozen => {
-                    "it paused for over 5 s between two statements: call slow services without `Tx`"
-                        .into()
-                }
-                _ => error.retry_if_transient(),
-            })
-        })
+        Box::pin(self.supervise(self.run_call(call)))
     }
 
     fn look_up<'a>(
         &'a self,
         call: TransactionalCall<'a>,
     ) -> BoxFuture<'a, Result<Option<CallAnswer>>> {
-        let looking = async move {
-            let mut transaction = Transaction::acquire(&self.pool).await?;
-            CallRecord::of(&call).look_up(&mut transaction).await
-        };
-        Box::pin(async { looking.await.map_err(HandlerError::retry_if_transient) })
+        Box::pin(
+            self.supervise(async move { CallRecord::of(&call).look_up(&self.connections).await }),
+        )
     }
 
     fn load<'a>(&'a self, load: TransactionalLoad<'a>) -> BoxFuture<'a, Result<Versioned>> {
-        Box::pin(self.run_load(load))
+        Box::pin(self.supervise(self.run_load(load)))
     }
 
     fn version<'a>(&'a self, topic: &'a TopicName) -> BoxFuture<'a, Result<u64>> {
-        Box::pin(async { read_version(&mut Transaction::acquire(&self.pool).await?, topic).await })
+        Box::pin(self.supervise(async {
+            let sql = format!("SELECT exosphere._begin('10s'); {}", version_sql(topic));
+            read_version(self.connections.run(&sql).await?)
+        }))
     }
 }
 
-/// Runs `work`. Also returns whether this task has stood still for seconds meanwhile.
-async fn noticing_freezes<T>(work: impl Future<Output = T>) -> (T, bool) {
-    const TICK: Duration = Duration::from_secs(1);
-    let (mut work, mut was_frozen) = (pin!(work), false);
-    loop {
-        let began = clock::now();
-        let result = timeout(TICK, work.as_mut()).await;
-        was_frozen |= clock::now() > began + 2 * TICK;
-        if let Ok(output) = result {
-            return (output, was_frozen);
-        }
-    }
+fn version_sql(topic: &TopicName) -> String {
+    format!(
+        "SELECT coalesce((SELECT version FROM exosphere.states WHERE topic = {}), 0)",
+        quote(topic)
+    )
 }
 
-async fn read_version(transaction: &mut Transaction, topic: &TopicName) -> Result<u64> {
-    let version = format!("SELECT version FROM exosphere.states WHERE topic = {}", quote(topic));
-    let sql = format!("SELECT coalesce(({version}), 0), exosphere._begin('10s')");
-    Ok(transaction.fetch_one(sql).await?.try_get::<i64, _>(0)?.try_into()?)
+fn read_version(mut rows: Vec<PgRow>) -> Result<u64> {
+    Ok(rows.pop().ok_or(sqlx::Error::RowNotFound)?.try_get::<i64, _>(0)?.try_into()?)
 }

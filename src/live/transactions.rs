@@ -39,7 +39,7 @@ pub(crate) trait Transactions: Send + Sync {
 #[cfg_attr(not(feature = "sqlx-0_9"), expect(dead_code, reason = "there is no database"))]
 pub(crate) struct TransactionalCall<'a> {
     pub(super) session: &'a Session,
-    pub(super) name: &'a str,
+    pub(super) name: &'static str,
     pub(super) data: &'a RawValue,
     pub(super) handler: &'a Bound<Outcome>,
     /// True if the channel has a shared state, so that the calls of each topic run one at a time.

@@ -1,28 +1,130 @@
-//! Runs the relay of an application's database as a job of the cluster.
+//! Runs the relay of an application's database as a job of the cluster, and sends the clients of a node that alone
+//! lacks the database to its peers.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
 
-use tracing::Span;
+use tokio::time::sleep;
+use tracing::{Span, info, warn};
 
-use super::{Node, jobs};
-use crate::live::postgres::Relay;
+use super::{Inner, Node, jobs};
+use crate::{
+    base::clock,
+    live::postgres::{Database, Relay},
+    proto::{Close, CloseCode, Roster},
+};
 
 /// All versions must use this name.
 const JOB: &str = "exosphere postgres relay";
 
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+
 impl Node {
-    /// Offers this node as the relay whenever it can use the database, if there is one.
-    pub(super) fn start_relay(&self) {
-        let Some(database) = &self.inner.database else { return };
-        let relay = Relay::new(Arc::clone(database), self.cluster());
+    /// Starts the tasks of the database, if there is one. This node offers to be the relay whenever it can read.
+    pub(super) fn start_database(&self) {
+        let Some(database) = self.inner.database.clone() else { return };
+        let relay = Relay::new(Arc::clone(&database), self.cluster());
         let hub = Arc::clone(&self.inner.hub);
-        self.inner.hub.tasks().spawn(Span::current(), async move {
+        let inner = Arc::downgrade(&self.inner);
+        let tasks = self.inner.hub.tasks();
+        tasks.spawn(Span::current(), async move {
             let relaying = async {
                 while jobs::run(&hub, JOB, |_| relay.run()).await.is_some() {
                     relay.recover().await;
                 }
             };
-            hub.tasks().until_cancelled(async { tokio::join!(relaying, relay.ring()) }).await;
+            let watching = watch(inner, &database);
+            let maintaining = database.maintain(hub.tasks());
+            let all = async { tokio::join!(maintaining, watching, relaying, relay.ring()) };
+            hub.tasks().until_cancelled(all).await;
         });
+    }
+
+    /// Tells operators and peers how the database is, and sends the clients away while that is due.
+    async fn check_database(&self, database: &Database, outage: &mut OwnOutage) {
+        let Inner { hub, mesh, .. } = &*self.inner;
+        let now = clock::now();
+        let lacking = database.why_lacking(now);
+        let roster = mesh.roster().borrow().clone();
+        let peer_has_database = roster.peers_with_database().next().is_some();
+        database.warn(hub.warnings(), peer_has_database, now);
+        if mesh.announcement().has_database != lacking.is_none() {
+            mesh.announce(|own| own.has_database = lacking.is_none()).await;
+        }
+
+        let was_lasting = outage.is_lasting();
+        outage.handle_check(lacking.is_some() && peer_has_database, now);
+        if outage.is_lasting() != was_lasting {
+            // Anybody can read this in the health check, so it does not quote the error.
+            let why = "this node cannot use the database, and other nodes can";
+            hub.join_status().set_lacking_database(outage.is_lasting().then(|| why.to_owned()));
+            if outage.is_lasting() {
+                warn!(error = lacking, "{why}: sending its clients to them");
+            } else {
+                info!("this node accepts clients again");
+            }
+            #[cfg(feature = "grpc")]
+            super::startup::update_grpc_health(self).await;
+        }
+        if outage.is_lasting() {
+            for (number, client) in hub.attachments().into_iter().enumerate() {
+                hub.send_away(client, redirect_close(&roster, number));
+            }
+        }
+    }
+}
+
+async fn watch(inner: Weak<Inner>, database: &Database) {
+    let mut outage = OwnOutage::default();
+    while let Some(inner) = inner.upgrade() {
+        Node { inner }.check_database(database, &mut outage).await;
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Returns the close frame for client `number`. Its target rotates through the nodes that have the database.
+fn redirect_close(roster: &Roster, number: usize) -> Close {
+    let urls = Vec::from_iter(roster.peers_with_database().filter_map(|member| member.url()));
+    match urls.get(number % urls.len().max(1)) {
+        Some(url) => Close::go_to(url),
+        None => {
+            Close::new(CloseCode::GoingAway, "this node has no database: connect to another node")
+        }
+    }
+}
+
+/// The time for which a node has lacked the database while a peer had it.
+#[derive(Default)]
+struct OwnOutage(Option<(Instant, Instant)>);
+
+impl OwnOutage {
+    /// When a database fails or returns for all, the nodes notice that and tell each other within this time.
+    const LASTS_FROM: Duration = Duration::from_secs(3);
+
+    fn handle_check(&mut self, holds: bool, now: Instant) {
+        self.0 = holds.then(|| (self.0.map_or(now, |(first, _)| first), now));
+    }
+
+    fn is_lasting(&self) -> bool {
+        self.0.is_some_and(|(first, last)| last >= first + Self::LASTS_FROM)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_that_a_peer_notices_later_sends_nobody_away() {
+        let mut outage = OwnOutage::default();
+        let start = clock::now();
+        let checks = [(0, true), (2, true), (3, false), (4, true), (7, true), (8, false)];
+        let lasting = checks.map(|(seconds, holds)| {
+            outage.handle_check(holds, start + Duration::from_secs(seconds));
+            outage.is_lasting()
+        });
+        assert_eq!(lasting, [false, false, false, false, true, false]);
     }
 }

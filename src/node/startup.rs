@@ -106,7 +106,7 @@ pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
     #[cfg(any(feature = "nats", feature = "redis"))]
     node.start_bridges().await;
     #[cfg(feature = "sqlx-0_9")]
-    node.start_relay();
+    node.start_database();
     Ok(())
 }
 
@@ -119,7 +119,7 @@ async fn catch_up(hub: &Hub) {
     }
 }
 
-/// Makes gRPC's health check report `NOT_SERVING` while the node has no seat, and until it has found its cluster and
+/// Makes gRPC's health check report `NOT_SERVING` while the node is unfit for clients, and until it has found its cluster and
 /// has caught up.
 #[cfg(feature = "grpc")]
 pub(super) async fn update_grpc_health(node: &Node) {
@@ -128,8 +128,8 @@ pub(super) async fn update_grpc_health(node: &Node) {
     // `turned_away` is set while the node refuses new clients, as it does in a drain.
     let is_ready = hub.why_starting().is_none();
     grpc.set_serving(is_ready && hub.turned_away().is_none()).await;
-    // A node without a seat calls this again when its seat status changes. Any other one waits until it is ready.
-    if is_ready || hub.join_status().lacking_seat().is_some() {
+    // An unfit node calls this again when that changes. Any other one waits until it is ready.
+    if is_ready || hub.join_status().why_unfit().is_some() {
         return;
     }
     node.inner.hub.tasks().spawn(Span::current(), async move {

@@ -4,6 +4,7 @@ use std::{
     os::unix::fs::chown,
     path::{Path, PathBuf},
     process::{Output, Stdio},
+    time::Duration,
 };
 
 use rustix::process::{Pid, Signal, geteuid, kill_process};
@@ -95,6 +96,27 @@ impl Postgres {
         format!("postgres://postgres@127.0.0.1:{}/postgres", self.port)
     }
 
+    /// Returns the URL of its Unix socket.
+    pub(crate) fn socket_url(&self) -> String {
+        format!("{}?host={}", self.url(), self.dir.path().display())
+    }
+
+    /// Runs `work` while the server's processes stand still for most of the time.
+    pub(crate) async fn throttled<T>(&self, work: impl Future<Output = T>) -> T {
+        let throttling = async {
+            loop {
+                let stopped = Stopped::all_of(self.server.id().unwrap());
+                tokio::time::sleep(Duration::from_millis(180)).await;
+                drop(stopped);
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::select! {
+            output = work => output,
+            output = throttling => output,
+        }
+    }
+
     /// Ends the server without a warning to its clients, and starts it again.
     pub(crate) async fn restart(&mut self) {
         self.quit();
@@ -112,7 +134,7 @@ impl Postgres {
                         spawn(connection);
                         return client;
                     }
-                    Err(_) => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
                 }
             }
         };
@@ -136,11 +158,31 @@ impl Drop for Postgres {
     }
 }
 
+/// Processes that stand still until this is dropped.
+struct Stopped(Vec<Pid>);
+
+impl Stopped {
+    fn all_of(parent: u32) -> Self {
+        let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children"));
+        let ids = format!("{parent} {}", children.unwrap());
+        let ids = ids.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().unwrap()));
+        Self(ids.filter(|&id| kill_process(id, Signal::STOP).is_ok()).collect())
+    }
+}
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        for &id in &self.0 {
+            let _ = kill_process(id, Signal::CONT); // It may have ended.
+        }
+    }
+}
+
 fn serve(programs: &Path, dir: &Path, port: u16) -> Child {
     let mut server = command(programs, "postgres", dir);
     server.args(["-p", &port.to_string(), "-c", "listen_addresses=127.0.0.1"]);
     // Without `fsync`, only a crash of the machine loses data.
-    server.args(["-c", "unix_socket_directories=", "-c", "fsync=off"]);
+    server.args(["-c", "fsync=off", "-k"]).arg(dir);
     server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 

@@ -2,8 +2,12 @@
 
 mod calls;
 mod faults;
+mod locks;
 mod relay;
 mod released;
+mod revisions;
+mod rights;
+mod weak;
 
 use std::time::Duration;
 
@@ -47,9 +51,13 @@ impl Site {
     }
 
     async fn start(&self, list: Channel<PgPool>) -> Tower {
-        let app = App::with_state(self.pool.clone())
+        self.start_with(&self.pool, list).await
+    }
+
+    async fn start_with(&self, pool: &PgPool, list: Channel<PgPool>) -> Tower {
+        let app = App::with_state(pool.clone())
             .sign_in(async |Query(login): Query<Login>| Ok(Principal::new(&login.user)?))
-            .postgres(self.pool.clone())
+            .postgres(pool.clone())
             .channel("/list/{id}", list);
         Tower::start(self.place.node().mount(app)).await
     }

@@ -2,14 +2,17 @@
 
 use std::{error::Error as StdError, iter::successors};
 
-use sqlx::error::DatabaseError;
+use sqlx::{
+    error::DatabaseError,
+    postgres::{PgDatabaseError, PgSeverity},
+};
 
 /// An error of the database that is not the fault of the statement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum SqlFault {
     /// Another transaction was in the way.
     Conflict,
-    /// The connection is broken, or leads to a server that takes no writes.
+    /// The connection is broken, leads to a server that takes no writes, or has statements from before a migration.
     Connection,
     /// The server has ended a transaction that paused for too long. Another run helps only if the node was frozen.
     Idle,
@@ -22,20 +25,25 @@ impl SqlFault {
             match error.downcast_ref() {
                 Some(sqlx::Error::Io(_) | sqlx::Error::PoolTimedOut) => Some(Self::Connection),
                 // Of an error of sqlx, anyhow shows only this cause.
-                _ => Self::of_code(&error.downcast_ref::<Box<dyn DatabaseError>>()?.code()?),
+                _ => Self::of_report(
+                    error.downcast_ref::<Box<dyn DatabaseError>>()?.try_downcast_ref()?,
+                ),
             }
         })
     }
 
-    fn of_code(sqlstate: &str) -> Option<Self> {
-        match sqlstate {
+    fn of_report(report: &PgDatabaseError) -> Option<Self> {
+        match report.code() {
             // A failure to serialize, a deadlock, and a timeout of a lock.
             "40001" | "40P01" | "55P03" => Some(Self::Conflict),
             "25P03" => Some(Self::Idle),
             // A standby, too many connections, and a server that stops or starts.
             "25006" | "53300" | "57P01" | "57P02" | "57P03" | "57P05" => Some(Self::Connection),
+            "0A000" if report.routine() == Some("RevalidateCachedQuery") => Some(Self::Connection),
+            // The server itself names its routine, and goes on after an `ERROR`, such as for a missing parameter.
+            _ if report.severity() == PgSeverity::Error && report.routine().is_some() => None,
             // The class of connection errors, which PgBouncer uses too.
-            _ => sqlstate.starts_with("08").then_some(Self::Connection),
+            sqlstate => sqlstate.starts_with("08").then_some(Self::Connection),
         }
     }
 }

@@ -1,54 +1,27 @@
-//! [`Outbox`]: reads the rows that a relay has not handled, and deletes the others after a while.
+//! [`Outbox`]: what one node knows of the table. Each id is unseen, in the backlog, postponed, handled, or gone.
 
 use std::{
-    collections::{HashSet, VecDeque},
+    collections::{HashMap, VecDeque},
     time::{Duration, Instant},
 };
 
-use sqlx::{PgConnection, Row as _, postgres::PgRow};
+use uuid::Uuid;
 
 use super::{
-    connection::{array, fetch},
+    backlog::{Backlog, Header},
+    floor::{Floor, Sweep},
     id_ranges::IdRanges,
 };
 use crate::id::MessageId;
 
 /// How long a handled row stays, so that the relay on each side of a partition finds it.
-const KEPT_FOR: Duration = Duration::from_secs(10);
+pub(super) const KEPT_FOR: Duration = Duration::from_secs(10);
 
-/// The limits of one read.
-pub(super) const BATCH_ROWS: usize = 250;
-const BATCH_BYTES: usize = 2 << 20;
-
-/// How many handled rows may await their deletion. At the limit, the relay reads no more.
-const MAX_HANDLED: usize = 200_000;
-
-/// Up to how many rows a backlog is counted.
-const MAX_COUNTED: usize = 100_000;
-
-/// A row of the outbox.
-pub(super) struct Row {
-    id: i64,
-    pub(super) key: String,
-    pub(super) kind: String,
-    pub(super) target: String,
-    pub(super) message: String,
-}
-
-impl Row {
-    fn read(row: PgRow) -> sqlx::Result<Self> {
-        Ok(Self {
-            id: row.try_get("id")?,
-            key: row.try_get("key")?,
-            kind: row.try_get("kind")?,
-            target: row.try_get("target")?,
-            message: row.try_get("message")?,
-        })
-    }
-}
+/// How many handled rows may await their deletion. Beyond that, the oldest are forgotten, and later handled again.
+const MAX_HANDLED: usize = 1_000_000;
 
 /// What the relay has done with a row.
-#[derive(Clone, Copy, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Handling {
     Published(MessageId),
     /// It needs nothing more.
@@ -57,32 +30,105 @@ pub(super) enum Handling {
     Postponed,
 }
 
-struct Handled {
-    id: i64,
-    key: String,
-    how: Handling,
+#[derive(Clone, Copy)]
+pub(super) struct Handled {
+    pub(super) id: i64,
+    pub(super) key: Uuid,
+    pub(super) how: Handling,
     at: Instant,
 }
 
-/// What one node knows of the table.
 pub(super) struct Outbox {
-    unhandled: IdRanges,
+    pub(super) unseen: IdRanges,
+    pub(super) backlog: Backlog,
+    postponed: VecDeque<(i64, Instant)>,
     handled: VecDeque<Handled>,
-    /// The keys that this node has published before its relay was interrupted. An outage of the database may last for
+    floor: Floor,
+    /// What this node has handled before the last [restart](Self::restart). An outage of the database may last for
     /// longer than the cluster remembers keys.
-    earlier: HashSet<String>,
+    earlier: HashMap<Uuid, Handling>,
+    /// The messages of other relays for whose loss this node has raised gaps, until the database has been told.
+    pub(super) reported_losses: Vec<MessageId>,
 }
 
 impl Outbox {
     pub(super) fn new() -> Self {
-        Self { unhandled: IdRanges::all(), handled: VecDeque::new(), earlier: HashSet::new() }
+        Self {
+            unseen: IdRanges::all(),
+            backlog: Backlog::default(),
+            postponed: VecDeque::new(),
+            handled: VecDeque::new(),
+            floor: Floor::default(),
+            earlier: HashMap::new(),
+            reported_losses: Vec::new(),
+        }
     }
 
     /// Begins to read all rows again. After a failover, their ids may be those of other rows.
     pub(super) fn restart(&mut self) {
-        self.unhandled = IdRanges::all();
-        let published = self.handled.drain(..).filter(|row| row.how != Handling::Postponed);
-        self.earlier.extend(published.map(|row| row.key));
+        let Self { handled, mut earlier, reported_losses, .. } =
+            std::mem::replace(self, Self::new());
+        earlier.extend(handled.into_iter().map(|row| (row.key, row.how)));
+        self.earlier = earlier;
+        self.reported_losses = reported_losses;
+    }
+
+    /// Adds the rows that a scan has found, in the order of their ids.
+    pub(super) fn handle_scan(&mut self, headers: &[Header]) {
+        for run in headers.chunk_by(|one, next| one.id + 1 == next.id) {
+            self.unseen.remove(run[0].id..=run[run.len() - 1].id);
+        }
+        self.backlog.add(headers);
+    }
+
+    pub(super) fn handle_row(&mut self, id: i64, key: Uuid, how: Handling, now: Instant) {
+        self.unseen.remove(id..=id);
+        self.backlog.remove(id);
+        if how == Handling::Postponed {
+            return self.postponed.push_back((id, now));
+        }
+        if self.handled.len() == MAX_HANDLED {
+            self.handled.pop_front();
+        }
+        self.handled.push_back(Handled { id, key, how, at: now });
+    }
+
+    /// Handles a relay that has read all rows.
+    pub(super) fn handle_caught_up(&mut self) {
+        self.earlier = HashMap::new();
+    }
+
+    /// Lets the postponed rows be read again that have waited for long enough.
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        while let Some((id, _)) = self.postponed.pop_front_if(|(_, at)| *at + KEPT_FOR <= now) {
+            self.unseen.insert(id);
+        }
+    }
+
+    /// Forgets rows that were [due](Self::due), and are deleted now.
+    pub(super) fn handle_deleted(&mut self, rows: &[Handled]) {
+        for row in rows {
+            // After a restart, other rows are at the front. Rechecks have no floor, so their ranges must join again.
+            if self.handled.pop_front_if(|first| first.key == row.key).is_some() && row.id < 0 {
+                self.unseen.insert(row.id);
+            }
+        }
+    }
+
+    /// Stops looking for ids that cannot appear. Restarts if the table has a row under an id that was used before, as
+    /// after a restore.
+    pub(super) fn handle_sweep(&mut self, sweep: Sweep) {
+        let lowest = sweep.ids.zip(sweep.lowest_key.as_deref().and_then(|key| key.parse().ok()));
+        if lowest.is_some_and(|((id, _), key)| !self.expects(id, key)) {
+            self.restart();
+        } else if let Some(floor) = self.floor.handle_sweep(sweep) {
+            self.unseen.remove(1..=floor);
+        }
+    }
+
+    /// Returns how an earlier run has handled a row, if it has.
+    pub(super) fn earlier(&self, key: Uuid) -> Option<Handling> {
+        self.earlier.get(&key).copied()
     }
 
     /// Returns whether the table may have rows that this node has published.
@@ -90,61 +136,20 @@ impl Outbox {
         !self.handled.is_empty() || !self.earlier.is_empty()
     }
 
-    pub(super) fn was_published(&self, row: &Row) -> bool {
-        self.earlier.contains(&row.key)
+    /// Returns how many rows are known to wait.
+    pub(super) fn waiting(&self) -> usize {
+        self.backlog.len() + self.postponed.len()
     }
 
-    /// Returns the next rows, in the order of their ids. Pass each to [`note`](Self::note).
-    pub(super) async fn read(&self, connection: &mut PgConnection) -> sqlx::Result<Vec<Row>> {
-        if self.handled.len() >= MAX_HANDLED {
-            return Ok(Vec::new());
-        }
-        let pending =
-            format!("exosphere._pending({}, {BATCH_ROWS}, {BATCH_BYTES})", self.unhandled.to_sql());
-        let sql = format!("SELECT id, key::text, kind, target, message FROM {pending}");
-        fetch(connection, sql).await?.into_iter().map(Row::read).collect()
+    /// Returns the rows that have stayed for long enough, the oldest first.
+    pub(super) fn due(&self, now: Instant) -> impl Iterator<Item = Handled> {
+        self.handled.iter().take_while(move |row| row.at + KEPT_FOR <= now).copied()
     }
 
-    pub(super) fn note(&mut self, row: Row, how: Handling, now: Instant) {
-        self.unhandled.remove(row.id);
-        self.handled.push_back(Handled { id: row.id, key: row.key, how, at: now });
-    }
-
-    /// Deletes old calls, and the rows that have stayed for long enough and whose messages are safe.
-    pub(super) async fn clean(
-        &mut self,
-        connection: &mut PgConnection,
-        is_safe: impl Fn(MessageId) -> bool,
-        now: Instant,
-    ) -> sqlx::Result<()> {
-        let is_due = |row: &&Handled| {
-            row.at + KEPT_FOR <= now && !matches!(row.how, Handling::Published(id) if !is_safe(id))
-        };
-        let due = self.handled.iter().take_while(is_due).count();
-        let done = || self.handled.range(..due).filter(|row| row.how != Handling::Postponed);
-        let (ids, keys) = (array(done().map(|row| row.id)), array(done().map(|row| &row.key)));
-        fetch(connection, format!("SELECT exosphere._clean({ids}, {keys})")).await?;
-        for row in self.handled.drain(..due) {
-            self.unhandled.insert(row.id);
-        }
-        if due > 0 {
-            self.earlier = HashSet::new();
-        }
-        Ok(())
-    }
-
-    /// Returns how many rows wait, and for how long the oldest has.
-    pub(super) async fn backlog(
-        &self,
-        connection: &mut PgConnection,
-    ) -> sqlx::Result<(u64, Duration)> {
-        let pending =
-            format!("exosphere._pending({}, {MAX_COUNTED}, NULL)", self.unhandled.to_sql());
-        let age = "coalesce(date_part('epoch', now()) - date_part('epoch', min(at)), 0)";
-        let rows = fetch(connection, format!("SELECT count(*), {age} FROM {pending}")).await?;
-        let row = rows.first().ok_or(sqlx::Error::RowNotFound)?;
-        let postponed = self.handled.iter().filter(|row| row.how == Handling::Postponed).count();
-        let age = Duration::try_from_secs_f64(row.try_get(1)?).unwrap_or_default();
-        Ok((row.try_get::<i64, _>(0)?.unsigned_abs() + postponed as u64, age))
+    fn expects(&self, id: i64, key: Uuid) -> bool {
+        self.unseen.contains(id)
+            || self.backlog.contains(id)
+            || self.postponed.iter().any(|&(postponed, _)| postponed == id)
+            || self.handled.iter().any(|row| row.key == key)
     }
 }

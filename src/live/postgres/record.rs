@@ -1,13 +1,20 @@
 //! [`CallRecord`]: the row with a call's outcome. The first answer or lasting refusal counts for all its runs.
 
+use std::sync::Arc;
+
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;
 use sqlx::{Row as _, postgres::PgRow};
 
-use super::connection::{Transaction, quote, quote_or_null};
+use super::{
+    connections::Connections,
+    lease::{Lease, STASHED},
+    roles::Roles,
+    sql::{has_code, quote},
+};
 use crate::{
-    api::handler::{ErrorOrigin, SqlFault},
+    api::handler::ErrorOrigin,
     hub::CurrentCall,
     id::TopicName,
     live::{
@@ -21,7 +28,7 @@ use crate::{
 };
 
 /// The SQLSTATE with which `_begin_call` says that a call has an outcome.
-const IS_REPEAT: &str = "XS001";
+pub(super) const IS_REPEAT: &str = "XS001";
 
 /// The SQLSTATE of a statement that follows a failed one.
 const IS_ABORTED: &str = "25P02";
@@ -46,43 +53,37 @@ impl CallRecord {
         Self { id: quote(&id), digest: digest_of(call.name, call.data.get()) }
     }
 
-    /// Begins the transaction, and locks `state`. Returns the outcome instead, if the call has one.
-    pub(super) async fn begin(
-        &self,
-        transaction: &mut Transaction,
-        state: Option<&TopicName>,
-    ) -> Result<Option<CallAnswer>> {
-        let state = quote_or_null(state.map(TopicName::as_str));
-        let sql = format!("BEGIN; SELECT exosphere._begin_call({}, {state})", self.id);
-        match transaction.begin(sql).await {
-            Ok(()) => Ok(None),
-            Err(error) if has_code(&error, IS_REPEAT) => {
-                Ok(Some(self.look_up(transaction).await?.ok_or("its record has just expired")?))
-            }
-            Err(error) => Err(error.into()),
-        }
+    /// Returns the SQL expression that waits for any other run of the call, and fails with [`IS_REPEAT`] if it has an
+    /// outcome.
+    pub(super) fn begin_sql(&self) -> String {
+        format!("exosphere._begin_call({}, NULL)", self.id)
     }
 
     pub(super) async fn look_up(
         &self,
-        transaction: &mut Transaction,
+        connections: &Arc<Connections>,
     ) -> Result<Option<CallAnswer>> {
-        let row = transaction.fetch_last(self.select_outcome(None)).await?;
+        let row = connections.run(&self.select_outcome("NULL")).await?.pop();
         row.map(|row| self.read(&row)).transpose()
     }
 
     /// Commits the handler's writes with its outcome. Returns the answer as it was stored.
     pub(super) async fn commit(
         &self,
-        transaction: &mut Transaction,
+        lease: &mut Lease,
+        roles: &Roles,
         topic: &TopicName,
         outcome: Outcome,
     ) -> Result<CallAnswer> {
         let Self { id, digest } = self;
-        let answer = quote_or_null(outcome.into_answer()?.as_ref().and_then(Message::as_text));
-        let end = format!("exosphere._end_call({id}, {digest}, {}, {answer})", quote(topic));
-        match transaction.fetch_one(format!("SELECT {end} AS answer; COMMIT AND CHAIN")).await {
-            Ok(row) => read_answer(&row),
+        let answer = outcome.into_answer()?;
+        let committing = async {
+            let answer = expression_for(answer.as_ref().and_then(Message::as_text), lease).await?;
+            let end = format!("exosphere._end_call({id}, {digest}, {}, {answer})", quote(topic));
+            lease.commit(&format!("{}; SELECT {end} AS answer", roles.restore())).await
+        };
+        match committing.await {
+            Ok(row) => read_answer(&row.ok_or(sqlx::Error::RowNotFound)?),
             Err(error) if has_code(&error, IS_ABORTED) => Err(
                 "it returned `Ok` after a failed statement: return that error, or use a savepoint"
                     .into(),
@@ -94,11 +95,11 @@ impl CallRecord {
     /// Undoes the handler's writes, and stores its error if that is a lasting refusal. Returns the first outcome.
     pub(super) async fn roll_back(
         &self,
-        transaction: &mut Transaction,
+        lease: &mut Lease,
         error: HandlerError,
     ) -> Result<CallAnswer> {
         if let ErrorOrigin::Database(fault) = error.origin {
-            transaction.is_reusable = fault == SqlFault::Conflict;
+            lease.roll_back(Some(fault)).await;
             return Err(error);
         }
         let error = error.into_call_error();
@@ -109,17 +110,17 @@ impl CallRecord {
             _ => None,
         };
         // This also finds a broken connection whose error the handler has replaced by its own.
-        let select = self.select_outcome(refusal.as_deref());
-        let sql = format!("ROLLBACK AND CHAIN; {select}; COMMIT AND CHAIN");
-        match transaction.fetch_last(sql).await? {
+        lease.restart().await?;
+        let refusal = expression_for(refusal.as_deref(), lease).await?;
+        match lease.commit(&self.select_outcome(&refusal)).await? {
             Some(row) => self.read(&row),
             None => Err(Close::from(error).into()),
         }
     }
 
-    fn select_outcome(&self, refusal: Option<&str>) -> String {
+    fn select_outcome(&self, refusal: &str) -> String {
         let Self { id, digest } = self;
-        format!("SELECT * FROM exosphere._outcome({id}, {digest}, {})", quote_or_null(refusal))
+        format!("SELECT * FROM exosphere._outcome({id}, {digest}, {refusal})")
     }
 
     fn read(&self, row: &PgRow) -> Result<CallAnswer> {
@@ -139,8 +140,14 @@ fn read_answer(row: &PgRow) -> Result<CallAnswer> {
     Ok(row.try_get::<Option<String>, _>("answer")?.map(Message::from))
 }
 
-fn has_code(error: &sqlx::Error, sqlstate: &str) -> bool {
-    error.as_database_error().and_then(|error| error.code()).is_some_and(|code| code == sqlstate)
+/// Returns an SQL expression for an outcome. Logs may show an integer, such as a new row's id. Anything else takes a
+/// round trip, which keeps it out of them.
+async fn expression_for(json: Option<&str>, lease: &mut Lease) -> sqlx::Result<String> {
+    match json {
+        None => Ok("NULL".to_owned()),
+        Some(json) if json.parse::<i64>().is_ok() => Ok(quote(json)),
+        Some(json) => lease.stash(json).await.map(|_| STASHED.to_owned()),
+    }
 }
 
 /// Returns the same number for the same call in every version, in whichever order its client writes the fields.

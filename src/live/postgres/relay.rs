@@ -3,30 +3,30 @@
 //! Each row is published with its key, so a second relay adds no second event. The relay polls, because `NOTIFY` would
 //! make all commits wait for each other. A node that has committed a call wakes it through a topic, the *bell*.
 
-use std::{
-    convert::Infallible,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::join_all};
-use sqlx::PgConnection;
-use tokio::time::{sleep, sleep_until};
+use parking_lot::Mutex;
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::{
     Database,
-    connection::acquire,
-    outbox::{BATCH_ROWS, Handling, Outbox, Row},
+    chores::Chores,
+    outbox::{Handling, Outbox},
+    reader::{BATCH, Batch, ReadError, Reader, Row},
 };
 use crate::{
     api::{
         session::ClusterHandle,
         topic::{PublishError, Topic},
     },
-    base::{clock, logging::info},
+    base::{
+        clock,
+        logging::{info, warn},
+    },
     hub::{Hub, Incident},
-    id::MessageId,
-    proto::{Recipients, StartAt},
+    id::{MessageId, Seq, TopicName},
+    proto::{Core, Recipients, StartAt, wire::channels::USERS},
 };
 
 const BELL: &str = "@postgres";
@@ -38,19 +38,21 @@ const SPACING: Duration = Duration::from_millis(4);
 const FULL_BATCH_TAKES: Duration = Duration::from_millis(25);
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-const CLEAN_EVERY: Duration = Duration::from_secs(1);
-const RECONNECT_AFTER: Duration = Duration::from_millis(250);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
 
 /// After such an outage, the node that was the relay gets a head start. Only it may still know what was published.
 const LONG_OUTAGE: Duration = Duration::from_secs(60);
 const HEAD_START: Duration = Duration::from_secs(5);
+
+/// How many topics get a gap before the lock of the core is released.
+const GAPS_AT_ONCE: usize = 256;
 
 /// One node's relay, whether or not it is that node's turn.
 pub(crate) struct Relay {
     database: Arc<Database>,
     cluster: ClusterHandle,
     bell: Topic,
-    outbox: tokio::sync::Mutex<Outbox>,
+    outbox: Mutex<Outbox>,
 }
 
 impl Relay {
@@ -71,88 +73,108 @@ impl Relay {
         }
     }
 
-    /// Publishes until the database fails. Another node may still reach it.
+    /// Publishes until reading fails. Another node may still be able to.
     pub(crate) async fn run(&self) {
-        let _active = self.database.status.activate();
-        let Err(error) = self.publish_all(&mut *self.outbox.lock().await).await;
-        self.note_failure(&error);
+        let Self { database, cluster, outbox, .. } = self;
+        let _active = database.status.activate(clock::now());
+        let chores = Chores { database, outbox, cluster, hub: self.hub() };
+        info!("this node relays the events of PostgreSQL");
+        let error = tokio::select! {
+            biased;
+            error = self.publish_all() => error,
+            never = chores.run() => match never {},
+        };
+        database.status.handle_failure(&error, clock::now());
     }
 
-    /// Waits until this node can use the database again.
+    /// Waits until this node can read the outbox again.
     pub(crate) async fn recover(&self) {
+        let Database { line, status, .. } = &*self.database;
         let began = clock::now();
-        sleep(RECONNECT_AFTER).await;
-        while let Err(error) = self.connect().await {
-            self.note_failure(&error);
-            sleep(RECONNECT_AFTER).await;
+        loop {
+            sleep(RETRY_AFTER).await;
+            match Reader::new(line, &Outbox::new().into()).read(true).await {
+                Err(ReadError::Failed(error)) => status.handle_failure(&error, clock::now()),
+                Ok(_) | Err(ReadError::Interrupted(_)) => break,
+            }
         }
-        self.database.status.handle_recovery();
-        self.hub().warnings().end(Incident::Relay, "the database");
-        if clock::now() > began + LONG_OUTAGE && !self.outbox.lock().await.has_published() {
+        status.handle_recovery(clock::now());
+        if clock::now() > began + LONG_OUTAGE && !self.outbox.lock().has_published() {
             sleep(HEAD_START).await;
         }
     }
 
-    /// Takes a connection to the primary out of the pool, so that the relay never waits for handlers.
-    async fn connect(&self) -> sqlx::Result<PgConnection> {
-        let mut connection = acquire(&self.database.pool).await?.detach();
-        // These fail wherever a running relay would.
-        let mut probe = Outbox::new();
-        probe.clean(&mut connection, |_| true, clock::now()).await?;
-        probe.read(&mut connection).await?;
-        Ok(connection)
-    }
-
-    async fn publish_all(&self, outbox: &mut Outbox) -> sqlx::Result<Infallible> {
-        let mut connection = self.connect().await?;
+    async fn publish_all(&self) -> sqlx::Error {
+        let Database { line, status, .. } = &*self.database;
         let mut bell = self.bell.subscribe(StartAt::Now);
-        let mut clean_at = clock::now();
-        outbox.restart();
-        info!("this node relays the events of PostgreSQL");
+        let mut reader = Reader::new(line, &self.outbox);
+        self.outbox.lock().restart();
         loop {
-            self.hub().load().wait_for_capacity().await;
+            // An overloaded node publishes nothing, but it goes on counting, and on removing users.
+            let has_room = timeout(POLL_EVERY, self.hub().load().wait_for_capacity()).await.is_ok();
             while bell.next().now_or_never().flatten().is_some() {}
             let began = clock::now();
-            let rows = outbox.read(&mut connection).await?;
-            let is_full = rows.len() == BATCH_ROWS;
-            self.handle(rows, outbox).await;
-            if began >= clean_at {
-                self.clean(outbox, &mut connection, began).await?;
-                clean_at = began + CLEAN_EVERY;
+            self.outbox.lock().handle_timeout(began);
+            let published = match reader.read(has_room).await {
+                Ok(batch) => self.handle(batch).await,
+                Err(ReadError::Failed(error)) => return error,
+                Err(ReadError::Interrupted(error)) => {
+                    if let Some(error) = error {
+                        status.handle_error(&error, clock::now());
+                    }
+                    self.outbox.lock().restart();
+                    continue;
+                }
+            };
+            let oldest = self.outbox.lock().backlog.oldest();
+            status.handle_round(reader.waiting(), oldest, clock::now());
+            if reader.is_behind() {
+                sleep_until((began + FULL_BATCH_TAKES * published / BATCH.rows as u32).into())
+                    .await;
+                continue;
             }
-            let next_at = began + if is_full { FULL_BATCH_TAKES } else { POLL_EVERY };
+            self.outbox.lock().handle_caught_up();
             sleep_until((began + SPACING).into()).await;
             tokio::select! {
                 biased;
-                () = sleep_until(next_at.into()) => {}
-                Some(_) = bell.next(), if !is_full => {}
+                () = sleep_until((began + POLL_EVERY).into()) => {}
+                Some(_) = bell.next() => {}
             }
         }
     }
 
-    /// Handles the rechecks together, and then the other rows in their order. So a user who acts on an event has the
-    /// rights that were committed with it.
-    async fn handle(&self, rows: Vec<Row>, outbox: &mut Outbox) {
+    /// Raises the gaps, handles the rechecks together, and then the other rows in their order. So a user who acts on an
+    /// event has the rights that were committed with it. Returns how many rows it has not met before.
+    async fn handle(&self, Batch { rows, deleted }: Batch) -> u32 {
+        for message in deleted {
+            self.raise_gaps_if_missed(message);
+        }
         let (rechecks, messages): (Vec<_>, Vec<_>) =
-            rows.into_iter().partition(|row| row.kind == "recheck");
-        let handlings = join_all(rechecks.iter().map(|row| self.handle_row(row, outbox))).await;
-        for (row, how) in rechecks.into_iter().zip(handlings) {
-            outbox.note(row, how, clock::now());
-        }
+            rows.iter().partition(|row| row.kind == "recheck");
+        join_all(rechecks.into_iter().map(|row| self.handle_row(row))).await;
+        let mut published = 0;
         for row in messages {
-            let how = self.handle_row(&row, outbox).await;
-            outbox.note(row, how, clock::now());
+            published += u32::from(self.handle_row(row).await);
         }
+        published
     }
 
-    async fn handle_row(&self, row: &Row, outbox: &Outbox) -> Handling {
-        if outbox.was_published(row) {
-            return Handling::Done;
-        }
-        if row.kind == "recheck" {
-            let rechecked = self.cluster.user(&row.target).recheck().await;
-            return rechecked.map_or(Handling::Postponed, |()| Handling::Done);
-        }
+    /// Returns false if an earlier run has handled the row.
+    async fn handle_row(&self, row: &Row) -> bool {
+        let earlier = self.outbox.lock().earlier(row.key);
+        let how = match earlier {
+            Some(how) => how,
+            None if row.kind == "recheck" => {
+                let rechecked = self.cluster.user(&row.target).recheck().await;
+                rechecked.map_or(Handling::Postponed, |()| Handling::Done)
+            }
+            None => self.handle_message(row).await,
+        };
+        self.outbox.lock().handle_row(row.id, row.key, how, clock::now());
+        earlier.is_none()
+    }
+
+    async fn handle_message(&self, row: &Row) -> Handling {
         match self.publish(row).await {
             Ok(id) => Handling::Published(id),
             Err(PublishError::ShuttingDown) => Handling::Postponed,
@@ -172,36 +194,39 @@ impl Relay {
             "user" => self.cluster.user(&row.target).topic().clone(),
             _ => self.cluster.topic(&row.target)?,
         };
-        Ok(topic.publish_once(&row.key, row.message.clone()).await?.id())
+        Ok(topic.publish_once(&row.key.to_string(), row.message.clone()).await?.id())
     }
 
-    /// Deletes the rows whose messages would survive this node, and measures the backlog.
-    async fn clean(
-        &self,
-        outbox: &mut Outbox,
-        connection: &mut PgConnection,
-        now: Instant,
-    ) -> sqlx::Result<()> {
-        let hub = self.hub();
-        let is_alone = self.cluster.members().current().members().len() == 1;
-        let is_safe = |id: MessageId| {
-            is_alone || id.origin != hub.id() || hub.read(|core| core.stored_on(id) > 0)
+    /// Gives all readers a gap if another relay has deleted the row of a `message` that this node has never got. Which
+    /// topics that concerns is unknown.
+    fn raise_gaps_if_missed(&self, message: MessageId) {
+        // A node that this one has never heard of, or has retired, belongs to a time that no reader waits for.
+        let is_missed = |core: &Core| {
+            let known = core.replica().known();
+            known.get(message.origin) > Seq::FIRST
+                && !known.covers(message)
+                && !core.replica().is_retired(message.origin)
         };
-        outbox.clean(connection, is_safe, now).await?;
-        let (rows, age) = outbox.backlog(connection).await?;
-        if self.database.status.handle_backlog(rows, age, now).is_stuck() {
-            let why = format_args!("{rows} events wait, the oldest for {} s", age.as_secs());
-            hub.warnings().note(Incident::Relay, "the backlog", why);
-        } else {
-            hub.warnings().end(Incident::Relay, "the backlog");
+        if !self.hub().read(is_missed) || self.outbox.lock().reported_losses.contains(&message) {
+            return;
         }
-        Ok(())
-    }
-
-    fn note_failure(&self, error: &sqlx::Error) {
-        if self.database.status.handle_failure(error.to_string(), clock::now()).is_stuck() {
-            self.hub().warnings().note(Incident::Relay, "the database", error);
+        warn!(
+            relay = %message.origin.short(),
+            "a relay that was cut off has published committed events only on its side, so readers get a gap"
+        );
+        let topics: Vec<TopicName> = self.hub().read(|core| {
+            let names = core.replica().topics().iter().map(|(_, topic)| &topic.name);
+            names.filter(|name| name.starts_with('/') || name.starts_with(USERS)).cloned().collect()
+        });
+        let key = format!("{BELL}:{message}");
+        for chunk in topics.chunks(GAPS_AT_ONCE) {
+            self.hub().with(|core, now| {
+                for topic in chunk {
+                    let _ = core.publish_gap(topic, &key, now); // A closed topic has no readers.
+                }
+            });
         }
+        self.outbox.lock().reported_losses.push(message);
     }
 
     fn hub(&self) -> &Hub {

@@ -1,22 +1,33 @@
 //! Installs the schema, and checks it when a node starts.
 
-use std::{error::Error as StdError, fmt};
+use std::{error::Error as StdError, fmt, time::Duration};
 
-use sqlx::{Executor as _, PgConnection, PgPool, Row as _};
+use sqlx::{Executor as _, PgConnection, PgPool, Row as _, postgres::PgRow};
 
 use super::{
     Database,
-    connection::{fetch, quote},
+    sql::{self, has_code, quote, within},
 };
 
-/// The SQL that creates the schema `exosphere`, for your own migrations. Its head says which rights a role needs.
+/// The SQL that creates the schema `exosphere`, or updates an older one, for your own migrations. Its head says which
+/// rights a role needs.
 ///
 /// A call's outcome is kept for 30 days. To change that, set `keep_calls` in the table `exosphere.settings`.
 pub const SCHEMA: &str = include_str!("schema.sql");
 
 const VERSION: i32 = 1;
 
-/// Creates the [schema](SCHEMA), unless the database has it. Several nodes may do so at once.
+/// The SQL condition that the schema has this library's revision. Nodes need only the first one.
+pub(super) const IS_CURRENT: &str = "to_regproc('exosphere._revision_2') IS NOT NULL";
+
+/// The SQLSTATE of a role that lacks a right.
+pub(super) const NOT_PERMITTED: &str = "42501";
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+
+/// Creates the [schema](SCHEMA), or updates it. Several nodes may do so at once, while others serve.
+///
+/// If the role may use an older schema but not update it, that stays as it is, and the node warns.
 ///
 /// # Errors
 ///
@@ -24,13 +35,17 @@ const VERSION: i32 = 1;
 ///
 /// # Cancel safety
 ///
-/// Dropping the future creates the whole schema, or nothing.
+/// Dropping the future does all of it, or nothing.
 pub async fn install(pool: &PgPool) -> Result<(), SchemaError> {
     let installing = async {
         let lock = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock(hashtext('exosphere'))";
         let mut transaction = pool.begin_with(lock).await?;
-        if !has_schema(&mut transaction).await? {
-            transaction.execute(sqlx::raw_sql(SCHEMA)).await?;
+        let is_update = has_schema(&mut transaction).await?;
+        if !is_update || !is_current(&mut transaction).await? {
+            match transaction.execute(sqlx::raw_sql(SCHEMA)).await {
+                Err(error) if is_update && has_code(&error, NOT_PERMITTED) => return Ok(()),
+                result => result?,
+            };
         }
         Ok(transaction.commit().await?)
     };
@@ -41,10 +56,14 @@ impl Database {
     /// Checks that the database has the schema, and that no other cluster uses it.
     pub(crate) async fn check(&self, cluster: &str) -> Result<(), SchemaError> {
         let checking = async {
-            let mut connection = self.pool.acquire().await?;
+            let mut connection = self.connections.pool.acquire().await?;
             if !has_schema(&mut connection).await? {
                 return Err(Problem::Missing);
             }
+            self.line.set_schema(is_current(&mut connection).await?);
+            let role =
+                fetch(&mut connection, "SELECT current_setting('role')".to_owned()).await?.pop();
+            self.roles.set_own(role.ok_or(sqlx::Error::RowNotFound)?.try_get(0)?);
             let own = quote(cluster);
             let sql = format!(
                 "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
@@ -71,6 +90,14 @@ async fn has_schema(connection: &mut PgConnection) -> Result<bool, Problem> {
         VERSION => Ok(true),
         other => Err(Problem::Version(other)),
     }
+}
+
+async fn is_current(connection: &mut PgConnection) -> sqlx::Result<bool> {
+    Ok(!fetch(connection, format!("SELECT 1 WHERE {IS_CURRENT}")).await?.is_empty())
+}
+
+async fn fetch(connection: &mut PgConnection, sql: String) -> sqlx::Result<Vec<PgRow>> {
+    within(ANSWER_WITHIN, sql::fetch(connection, sql)).await
 }
 
 /// Why the schema cannot be installed or used. Its text says what to do.

@@ -18,9 +18,9 @@ struct Queue {
 
 impl Turns {
     /// Waits for the earlier calls of a topic. Later ones wait until the result is dropped.
-    pub(super) async fn wait(&self, topic: &TopicName) -> impl Send {
-        let turn = self.enter(topic);
-        let leaving = OnDrop::new(move || self.leave(topic));
+    pub(super) async fn wait(&self, topic: TopicName) -> impl Send + use<'_> {
+        let turn = self.enter(&topic);
+        let leaving = OnDrop::new(move || self.leave(&topic));
         (turn.lock_owned().await, leaving)
     }
 
@@ -50,9 +50,9 @@ mod tests {
     fn a_call_waits_only_for_its_topic_and_leaves_nothing_behind() {
         let turns = Turns::default();
         let [one, other] = ["/a", "/b"].map(|name| TopicName::parse(name).unwrap());
-        let first = turns.wait(&one).now_or_never().unwrap();
-        assert!(turns.wait(&one).now_or_never().is_none());
-        assert!(turns.wait(&other).now_or_never().is_some());
+        let first = turns.wait(one.clone()).now_or_never().unwrap();
+        assert!(turns.wait(one.clone()).now_or_never().is_none());
+        assert!(turns.wait(other).now_or_never().is_some());
         drop(first);
         assert!(turns.0.lock().is_empty());
     }

@@ -10,13 +10,14 @@ use serde::Serialize;
 use sqlx::PgConnection;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use super::connection::{Transaction, fetch, quote};
+use super::transaction::Transaction;
 use crate::{
     api::{topic::PublishError, users::topic_of},
     id::{Principal, TopicName},
     live::{
         Event, Result, Versioned,
         functions::{Argument, CallHandler, Context, Load, Needs},
+        refuse,
     },
     message::Message,
     proto::wire::MAX_MESSAGE_BYTES,
@@ -29,8 +30,12 @@ use crate::{
 /// of the call gets the first answer, or the first refusal that is not temporary. If the channel has a
 /// [load](crate::live::Channel::load), the calls of a topic run one at a time in the whole cluster.
 ///
-/// After a deadlock, a wait of 2 s for a lock, or a lost connection, the handler [runs again](crate::Retry). If it
-/// pauses for 5 s between two statements, its call fails.
+/// After a deadlock, a wait of 2 s for a lock, or a lost connection, the handler [runs again](crate::Retry). So it does
+/// if it finds [another topic](Self::lock) locked. If it pauses for 5 s between two statements, its call fails.
+///
+/// A handler can use `SET LOCAL`, also for its `ROLE`. A plain `SET` would reach the next call, because the pool's
+/// `before_acquire` and `after_release` do not run between calls. The transaction has begun, so choose its isolation
+/// level on the pool: `PgConnectOptions::options([("default_transaction_isolation", "serializable")])`.
 ///
 /// An event follows those of its topic that had committed before it was emitted, except when the relay moves to another
 /// node. It may reach the caller after the answer. An [ephemeral](Event::fleeting) one is sent right after the commit.
@@ -60,50 +65,60 @@ use crate::{
 /// ```
 #[doc(alias = "transaction", alias = "outbox")]
 pub struct Tx {
-    lent: OwnedMutexGuard<Lent>,
+    transaction: OwnedMutexGuard<Transaction>,
     topic: TopicName,
     /// The version of the topic's state, in a load.
     snapshot: Option<u64>,
 }
 
-struct Lent {
-    transaction: Transaction,
-    after_commit: AfterCommit,
-}
-
-/// What the node does between a call's commit and its answer.
-#[derive(Default)]
-pub(super) struct AfterCommit {
-    /// The relay rechecks these too, in case this node dies or is cut off.
-    pub(super) rechecked_users: Vec<Principal>,
-    pub(super) ephemeral: Vec<(TopicName, Message)>,
-}
-
 /// The node's claim to a transaction that a function has borrowed.
-pub(super) struct Loan(Arc<Mutex<Lent>>);
+pub(super) struct Loan(Arc<Mutex<Transaction>>);
 
 impl Loan {
     /// Takes the transaction back once the function has returned.
-    pub(super) fn end(self) -> Result<(Transaction, AfterCommit)> {
+    pub(super) fn end(self) -> Result<Transaction> {
         let lent =
             Arc::into_inner(self.0).ok_or("it has kept its `Tx`: do not move that into a task")?;
-        let Lent { mut transaction, after_commit } = lent.into_inner();
-        transaction.is_reusable = true;
-        Ok((transaction, after_commit))
+        Ok(lent.into_inner())
     }
 }
 
 impl Tx {
     pub(super) fn lend(
-        mut transaction: Transaction,
+        transaction: Transaction,
         topic: &TopicName,
         snapshot: Option<u64>,
     ) -> (Self, Loan) {
-        transaction.is_reusable = false;
-        let shared =
-            Arc::new(Mutex::new(Lent { transaction, after_commit: AfterCommit::default() }));
-        let lent = Arc::clone(&shared).try_lock_owned().expect("the lock is new");
-        (Self { lent, topic: topic.clone(), snapshot }, Loan(shared))
+        let shared = Arc::new(Mutex::new(transaction));
+        let transaction = Arc::clone(&shared).try_lock_owned().expect("the lock is new");
+        (Self { transaction, topic: topic.clone(), snapshot }, Loan(shared))
+    }
+
+    /// Locks other topics until the commit, so that their calls and this one run one at a time. Call it before you read
+    /// or write their rows. The order of the topics does not matter.
+    ///
+    /// If another transaction has one of them, this returns an error: pass it on with `?`. The node then rolls back,
+    /// waits for all topics without a connection, and runs the handler again. So no deadlock can arise.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use exosphere::{live::*, postgres::Tx};
+    ///
+    /// const MOVED: Event<i64> = Event::new("moved");
+    ///
+    /// async fn pay(mut tx: Tx, Data((to, cents)): Data<(u32, i64)>) -> Result {
+    ///     let payee = format!("/account/{to}");
+    ///     tx.lock([&payee]).await?;
+    ///     // Update both accounts here.
+    ///     tx.change_in(&payee, MOVED, cents).await?;
+    ///     tx.change(MOVED, -cents).await
+    /// }
+    /// ```
+    pub async fn lock(&mut self, topics: impl IntoIterator<Item: AsRef<str>>) -> Result {
+        let topics = topics.into_iter().map(|topic| TopicName::parse(topic.as_ref()));
+        let topics = topics.collect::<Result<_, _>>()?;
+        self.transaction.lock(topics).await
     }
 
     /// Sends an event to the subscribers of the call's topic, if the transaction commits.
@@ -115,10 +130,10 @@ impl Tx {
     pub async fn emit_in<T: Serialize>(&mut self, topic: &str, event: Event<T>, data: T) -> Result {
         let (topic, message) = (TopicName::parse(topic)?, event.message(data)?);
         if event.is_fleeting() {
-            self.lent.after_commit.ephemeral.push((topic, message));
+            self.transaction.after_commit.ephemeral.push((topic, message));
             return Ok(());
         }
-        self.call("_enqueue", &["topic", &topic, text_of(&message)?]).await
+        self.transaction.emit(&topic, text_of(&message)?).await
     }
 
     /// Does the same as [`emit`](Self::emit) for all devices of a [user](crate::User), and for the user's inbox.
@@ -142,7 +157,7 @@ impl Tx {
         self.change_in(&self.topic.clone(), event, data).await
     }
 
-    /// Does the same as [`change`](Self::change) in another topic, which stays locked until the commit.
+    /// Does the same as [`change`](Self::change) in another topic, which it [locks](Self::lock).
     pub async fn change_in<T: Serialize>(
         &mut self,
         topic: &str,
@@ -150,20 +165,17 @@ impl Tx {
         data: T,
     ) -> Result {
         let field = format!(r#""change":{}"#, text_of(&event.message(data)?)?);
-        self.call("_change", &[&TopicName::parse(topic)?, &field]).await
+        self.transaction.change(TopicName::parse(topic)?, &field).await
     }
 
     /// Raises the version as [`change`](Self::change) does, and makes the pages load the state again.
     pub async fn invalidate(&mut self) -> Result {
-        self.call("invalidate", &[&self.topic.clone()]).await
+        self.transaction.change(self.topic.clone(), r#""reset":true"#).await
     }
 
     /// [Rechecks](crate::User::recheck) a user after the commit, and before the call's answer and events are sent.
     pub async fn recheck(&mut self, user: impl AsRef<str>) -> Result {
-        let user = Principal::new(user.as_ref())?;
-        self.call("recheck", &[user.as_str()]).await?;
-        self.lent.after_commit.rechecked_users.push(user);
-        Ok(())
+        self.transaction.recheck(Principal::new(user.as_ref())?).await
     }
 
     /// Returns the result of a load: its state, with the version of the snapshot from which it was read.
@@ -171,16 +183,11 @@ impl Tx {
         Versioned::new(self.snapshot.unwrap_or_default(), state)
     }
 
-    async fn call(&mut self, function: &str, arguments: &[&str]) -> Result {
-        let arguments = arguments.iter().copied().map(quote).collect::<Vec<_>>().join(", ");
-        fetch(self, format!("SELECT exosphere.{function}({arguments})")).await?;
-        Ok(())
-    }
-
     fn take_from(context: &Context<'_>) -> Result<Self> {
-        Ok(context
-            .take_prepared()
-            .ok_or("a simulated node has no database: test `Tx` with a real node")?)
+        // Only the simulator prepares none. A test sees a refusal's text, but not that of an error.
+        let why = "a simulated node has no sockets, so it cannot run a function that takes `Tx`: test that with real \
+            nodes, as the guide's page on testing shows";
+        context.take_prepared().map_or_else(|| refuse("no_database", why), Ok)
     }
 }
 
@@ -193,13 +200,13 @@ impl Deref for Tx {
     type Target = PgConnection;
 
     fn deref(&self) -> &PgConnection {
-        self.lent.transaction.connection()
+        self.transaction.lease.connection()
     }
 }
 
 impl DerefMut for Tx {
     fn deref_mut(&mut self) -> &mut PgConnection {
-        self.lent.transaction.connection_mut()
+        self.transaction.lease.connection_mut()
     }
 }
 

@@ -51,6 +51,8 @@ pub struct Announcement {
     pub(crate) local_url: Option<String>,
     /// The loopback ports of all nodes that it has known. Their pages may outlive them.
     pub(crate) page_ports: Vec<u16>,
+    /// True while the database of its application answers it. Earlier versions never say so.
+    pub(crate) has_database: bool,
     /// The channels of its applications. They never change.
     pub(crate) catalog: Catalog,
 }
@@ -133,6 +135,7 @@ impl Announcement {
     const URL: &str = "url";
     const LOCAL_URL: &str = "local";
     const PAGE_PORTS: &str = "pages";
+    const DATABASE: &str = "db";
 
     /// Returns the names and values of the gossip entries.
     pub(crate) fn entries(&self) -> Vec<(&'static str, String)> {
@@ -145,6 +148,7 @@ impl Announcement {
             (Self::URL, self.url.clone().unwrap_or_default()),
             (Self::LOCAL_URL, self.local_url.clone().unwrap_or_default()),
             (Self::PAGE_PORTS, self.page_ports.iter().map(|port| format!("{port} ")).collect()),
+            (Self::DATABASE, if self.has_database { "up" } else { "" }.to_owned()),
         ];
         entries.extend(self.catalog.entries());
         entries
@@ -170,6 +174,7 @@ impl Announcement {
             url: entry(Self::URL).filter(|url| is_url(url)).map(str::to_owned),
             local_url: entry(Self::LOCAL_URL).filter(|url| is_url(url)).map(str::to_owned),
             page_ports: ports.filter_map(|port| port.parse().ok()).collect(),
+            has_database: entry(Self::DATABASE) == Some("up"),
             catalog: Catalog::read(entry),
         }
     }
@@ -190,6 +195,7 @@ mod tests {
             url: Some("https://a.example:8443".into()),
             local_url: Some("http://127.0.0.1:8080".into()),
             page_ports: vec![8080, 8081],
+            has_database: true,
             catalog: Catalog::EMPTY,
         }
     }

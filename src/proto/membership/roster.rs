@@ -30,6 +30,7 @@ static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     url: None,
     local_url: None,
     page_ports: Vec::new(),
+    has_database: false,
     catalog: super::catalog::Catalog::EMPTY,
 };
 
@@ -130,6 +131,14 @@ impl Roster {
         let catalogs = self.0.iter().map(|member| &member.announcement().catalog);
         let others = catalogs.filter(|catalog| Some(*catalog) != own);
         others.flat_map(|catalog| catalog.patterns_with(part)).collect()
+    }
+
+    /// Returns the other active nodes whose database answers them.
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn peers_with_database(&self) -> impl Iterator<Item = &Member> {
+        let peers =
+            self.0.iter().filter(|member| !member.this && member.state() == MemberState::Active);
+        peers.filter(|member| member.announcement().has_database)
     }
 
     /// Returns the newest version of the protocol that all nodes speak. While a cluster is upgraded

@@ -206,3 +206,64 @@ async fn a_load_reads_one_snapshot_and_a_call_does_not_begin_after_its_timeout()
     list.change::<i64>("add", "milk").await.unwrap();
     assert_eq!(list.confirmed(), (2, vec!["tea".to_owned(), "milk".to_owned()]));
 }
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_call_takes_four_round_trips_ends_in_a_commit_and_has_no_data_in_its_sql() {
+    async fn echo(mut tx: Tx, Data(text): Data<String>) -> Result<String> {
+        tx.emit(ADDED, text.clone()).await?;
+        if text.ends_with('!') { refuse("no", text) } else { Ok(text) }
+    }
+    let site = Site::new().await;
+    let node = site.wire(4, super::weak::list().on("echo", echo)).await;
+    let ana = connect(&node.tower, "ana").await;
+    let list = ana.subscribe("/list/1").await.unwrap();
+    // A pause, or one of the relay's chores, can give a call another connection, or come in between.
+    let requests_of = async |name: &str, data: &str| {
+        node.cable.take_requests();
+        let _ = list.call::<Value>(name, data).await;
+        let mut all = node.cable.take_requests().into_iter();
+        all.find(|requests| requests.concat().contains("_begin_call")).unwrap()
+    };
+
+    let mut calls = Vec::new();
+    for _ in 0..21 {
+        calls.push(requests_of("add", "secret").await);
+    }
+    calls.sort_by_key(Vec::len);
+    let usual = &calls[10];
+    assert!(usual.len() == 4 && usual[3].ends_with("; COMMIT\0"), "{usual:?}");
+    assert!(!calls.concat().concat().contains("ROLLBACK"));
+
+    calls.extend([requests_of("echo", "secret").await, requests_of("echo", "secret!").await]);
+    // A message that begins with `B` binds parameters. The others have SQL.
+    for request in calls.concat() {
+        assert!(request.starts_with('B') || !request.contains("secret"), "{request}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_savepoint_undoes_its_events_and_an_answer_has_the_last_version() {
+    async fn add(mut tx: Tx) -> Result {
+        tx.change(ADDED, "one".to_owned()).await?;
+        sqlx::raw_sql("SAVEPOINT undo").execute(&mut *tx).await?;
+        tx.change(ADDED, "undone".to_owned()).await?;
+        sqlx::raw_sql("ROLLBACK TO undo").execute(&mut *tx).await?;
+        let sql = r#"SELECT exosphere.change('/list/1', 'added', '"two"')"#;
+        sqlx::raw_sql(sql).execute(&mut *tx).await?;
+        tx.change(ADDED, "three".to_owned()).await
+    }
+    let site = Site::new().await;
+    let tower = site.start(Channel::new(anyone).load(load).on("add", add)).await;
+    let ana = connect(&tower, "ana").await;
+    let list = ana.shared_state::<Vec<String>>("/list/1").reduce(ADDED, Vec::push).await.unwrap();
+    let mut added = list.on(ADDED);
+
+    for version in [3, 6] {
+        assert_eq!(list.change::<()>("add", ()).await.unwrap().version, version);
+        for text in ["one", "two", "three"] {
+            assert_eq!(next(&mut added).await, text);
+        }
+    }
+}

@@ -31,6 +31,13 @@ async fn add(mut tx: Tx, Path(list): Path<String>, Data(text): Data<String>) -> 
     tx.change(ADDED, text).await
 }
 
+/// Reads more than a socket's buffers hold.
+async fn read(mut tx: Tx) -> Result {
+    let sql = "SELECT repeat('x', 1 << 20) FROM pg_sleep(1), generate_series(1, 64)";
+    sqlx::raw_sql(sql).fetch_all(&mut *tx).await?;
+    Ok(())
+}
+
 async fn load(mut tx: Tx, Path(list): Path<String>) -> Result<Versioned> {
     let select = sqlx::query_scalar("SELECT text FROM items WHERE list = $1 ORDER BY id");
     let items: Vec<String> = select.persistent(false).bind(list).fetch_all(&mut *tx).await?;
@@ -48,7 +55,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     exosphere::postgres::install(&pool).await?;
     let app = App::new()
         .postgres(pool)
-        .channel("/list/{id}", Channel::new(anyone).load(load).on("add", add))
+        .channel("/list/{id}", Channel::new(anyone).load(load).on("add", add).on("read", read))
         .channel("/feed", Channel::new(anyone));
     let cable = Cable(UdpSocket::bind("127.0.0.1:0").await?);
     let builder = Node::builder(cluster).secret_file(secret).own_socket(cable);

@@ -1,0 +1,140 @@
+//! Runs a call: waits for its topics, begins its transaction, lends that to its handler, and commits.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::{
+    Database,
+    health::Trouble,
+    lease::Lease,
+    record::{CallRecord, IS_REPEAT},
+    sql::has_code,
+    transaction::{AfterCommit, NO_WAIT, SHORT_WAIT, Topics, Transaction, is_conflict, lock_sql},
+    tx::Tx,
+};
+use crate::{
+    api::{session::ClusterHandle, users::User},
+    base::clock,
+    hub::CurrentCall,
+    id::TopicName,
+    live::{
+        Result, Retry,
+        functions::CallReason,
+        transactions::{CallAnswer, TransactionalCall},
+    },
+    proto::{Backoff, HandlerRun, Recipients},
+};
+
+/// For how long a call waits for its topics and a connection. A handler is cancelled after 25 s in all.
+const BEGIN_WITHIN: Duration = Duration::from_secs(20);
+
+/// The pauses between the tries to lock a topic that a transaction elsewhere holds.
+const LOCK_BACKOFF: Backoff = Backoff::from_millis(10, 500);
+
+impl Database {
+    pub(super) async fn run_call(&self, call: TransactionalCall<'_>) -> Result<CallAnswer> {
+        let TransactionalCall { session, name, data, handler, has_state } = call;
+        let record = CallRecord::of(&call);
+        let topic = session.path();
+        let mut topics = Topics::from_iter(has_state.then(|| topic.clone()));
+        loop {
+            let beginning = timeout(BEGIN_WITHIN, self.begin_in_turn(&record, &topics));
+            let (_turns, begun) = beginning.await.map_err(|_| self.why_not_begun())?;
+            let mut lease = match begun {
+                Err(error) if has_code(&error, IS_REPEAT) => {
+                    let first = record.look_up(&self.connections).await?;
+                    return Ok(first.ok_or("its record has just expired")?);
+                }
+                begun => begun?,
+            };
+            if CurrentCall::is_given_up(session.hub()) {
+                lease.roll_back(None).await;
+                let why = "its client gave up while it waited for the database";
+                return Err(Retry::because(why).into());
+            }
+
+            let gone = lease.gone();
+            let transaction =
+                Transaction::new(lease, Arc::clone(&self.roles), name, topics.clone());
+            let (tx, loan) = Tx::lend(transaction, topic, None);
+            let running = handler.call_with(CallReason::Call(session, data), vec![Box::new(tx)]);
+            let result = gone.run_until_cancelled(CurrentCall::in_transaction(running)).await;
+            let mut transaction = loan.end()?;
+            let lease = &mut transaction.lease;
+            let answer = match result {
+                None => return Err(lease.why_gone().await.into()),
+                Some(_) if transaction.must_run_again => {
+                    lease.roll_back(None).await;
+                    CurrentCall::with_run(HandlerRun::restart);
+                    topics = transaction.topics;
+                    continue;
+                }
+                Some(Ok(outcome)) => record.commit(lease, &self.roles, topic, outcome).await?,
+                Some(Err(error)) => return record.roll_back(lease, error).await,
+            };
+            drop(transaction.lease);
+            self.handle_commit(transaction.after_commit, &session.cluster()).await;
+            return Ok(answer);
+        }
+    }
+
+    /// Waits for this node's earlier calls of these topics, and then [begins](Self::begin). Later calls wait until the
+    /// first part of the result is dropped.
+    async fn begin_in_turn(
+        &self,
+        record: &CallRecord,
+        topics: &Topics,
+    ) -> (Vec<impl Send + use<'_>>, sqlx::Result<Lease>) {
+        let mut turns = Vec::new();
+        for topic in topics {
+            let turn = self.turns.wait(topic.clone());
+            turns.push(self.connections.health.wait(Trouble::Topic, Some(topic), turn).await);
+        }
+        (turns, self.begin(record, topics).await)
+    }
+
+    /// Begins a call's transaction, and locks its topics. While one is held elsewhere, tries again after pauses, in
+    /// which the call has no connection.
+    async fn begin(&self, record: &CallRecord, topics: &Topics) -> sqlx::Result<Lease> {
+        let mut tries = 0;
+        loop {
+            // A busy topic goes only to calls that wait in the database. But many such waits would fill the pool.
+            let patience = (tries > 0).then(|| self.patience.try_acquire());
+            let wait = if matches!(patience, Some(Err(_))) { NO_WAIT } else { SHORT_WAIT };
+            let mut expressions = record.begin_sql();
+            if !topics.is_empty() {
+                expressions = format!("{expressions}, {}", lock_sql(topics, wait));
+            }
+            match self.connections.begin("", &expressions).await {
+                Err(error) if is_conflict(&error) => drop(patience),
+                begun => return begun,
+            }
+            let names = Vec::from_iter(topics.iter().map(TopicName::as_str)).join(" or ");
+            self.connections.health.handle_trouble(Trouble::Topic, Some(&names), clock::now());
+            sleep(LOCK_BACKOFF.pause(tries)).await;
+            tries += 1;
+        }
+    }
+
+    fn why_not_begun(&self) -> String {
+        let waited = format!("it has not begun within {BEGIN_WITHIN:?}");
+        match self.connections.health.warning(clock::now()) {
+            Some((trouble, advice)) => format!("{waited}, because {}: {advice}", trouble.texts().0),
+            None => waited,
+        }
+    }
+
+    /// Does what has waited for a call's commit. Ignores errors, because nothing may fail a committed call.
+    async fn handle_commit(&self, work: AfterCommit, cluster: &ClusterHandle) {
+        let users: Vec<_> = work.rechecked_users.iter().map(|user| cluster.user(user)).collect();
+        join_all(users.iter().map(User::recheck)).await;
+        self.committed.notify_one();
+        for (topic, message) in work.ephemeral {
+            if let Ok(topic) = cluster.topic(&topic) {
+                let _ = topic.send_fleeting(None, Recipients::Everyone, message);
+            }
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! [`Health`]: whether the database answers, and what work waits for.
+//!
+//! It follows from progress. The database is there while it answers, and a trouble lasts while somebody still meets it.
+
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use crate::base::clock;
+
+/// After how long without an answer the node lacks the database. The line asks twice a second.
+const LACKS_AFTER: Duration = Duration::from_secs(2);
+
+/// For how long a trouble may last without a warning. A restart of the database takes less.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+
+/// When a trouble that nobody has met again is over. That is longer than the pause between two tries.
+const OVER_AFTER: Duration = Duration::from_secs(4);
+
+/// What makes work wait. Each can cause those below it, so a warning names the first one.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum Trouble {
+    Unreachable,
+    Replica,
+    Lock,
+    Slow,
+    Topic,
+    Connecting,
+    Pool,
+}
+
+impl Trouble {
+    pub(super) const ALL: [Self; 7] = [
+        Self::Unreachable,
+        Self::Replica,
+        Self::Lock,
+        Self::Slow,
+        Self::Topic,
+        Self::Connecting,
+        Self::Pool,
+    ];
+
+    /// Returns what is wrong, and what to do.
+    pub(super) fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Unreachable => {
+                ("this node cannot use the database", "check the server, and the way to it")
+            }
+            Self::Replica => (
+                "commits wait for a synchronous replica",
+                "start it, or change `synchronous_standby_names`",
+            ),
+            Self::Lock => ("statements wait for locks", "`pg_blocking_pids` shows who holds them"),
+            Self::Slow => {
+                ("statements take seconds", "look at the server's load, and at `pg_stat_activity`")
+            }
+            Self::Topic => {
+                ("calls wait for a topic", "a long transaction holds it, or it gets too many calls")
+            }
+            Self::Connecting => (
+                "no connection comes from the pool",
+                "connecting is slow, or your own queries use all connections",
+            ),
+            Self::Pool => (
+                "all connections are busy",
+                "look at the server's load and at slow handlers, or enlarge the pool",
+            ),
+        }
+    }
+}
+
+pub(super) struct Health(Mutex<State>);
+
+struct State {
+    answered_at: Instant,
+    /// The line's last error since then.
+    error: Option<String>,
+    troubles: BTreeMap<Trouble, Spell>,
+}
+
+/// A time in which a trouble was met again and again.
+struct Spell {
+    first: Instant,
+    last: Instant,
+    detail: Option<String>,
+}
+
+impl Health {
+    pub(super) fn new(now: Instant) -> Self {
+        Self(Mutex::new(State { answered_at: now, error: None, troubles: BTreeMap::new() }))
+    }
+
+    pub(super) fn handle_answer(&self, now: Instant) {
+        let mut state = self.0.lock();
+        state.answered_at = now;
+        state.error = None;
+    }
+
+    pub(super) fn handle_error(&self, error: &sqlx::Error) {
+        self.0.lock().error = Some(error.to_string());
+    }
+
+    pub(super) fn handle_trouble(&self, trouble: Trouble, detail: Option<&str>, now: Instant) {
+        let mut state = self.0.lock();
+        let earlier = state.troubles.get(&trouble).filter(|spell| !spell.is_over(now));
+        let first = earlier.map_or(now, |spell| spell.first);
+        state.troubles.insert(trouble, Spell { first, last: now, detail: detail.map(Into::into) });
+    }
+
+    /// Awaits `work`, and counts each second of that wait as `trouble`.
+    pub(super) async fn wait<T>(
+        &self,
+        trouble: Trouble,
+        detail: Option<&str>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        loop {
+            match timeout(Duration::from_secs(1), work.as_mut()).await {
+                Ok(output) => return output,
+                Err(_) => self.handle_trouble(trouble, detail, clock::now()),
+            }
+        }
+    }
+
+    pub(super) fn silent_for(&self, now: Instant) -> Duration {
+        now.saturating_duration_since(self.0.lock().answered_at)
+    }
+
+    /// Returns why this node lacks the database, if it does.
+    pub(super) fn why_lacking(&self, now: Instant) -> Option<String> {
+        if self.silent_for(now) < LACKS_AFTER {
+            return None;
+        }
+        Some(self.0.lock().error.clone().unwrap_or_else(|| "it does not answer".to_owned()))
+    }
+
+    pub(super) fn has(&self, trouble: Trouble, now: Instant) -> bool {
+        self.0.lock().troubles.get(&trouble).is_some_and(|spell| !spell.is_over(now))
+    }
+
+    /// Returns the first of the current troubles with its advice, once any of them has lasted.
+    pub(super) fn warning(&self, now: Instant) -> Option<(Trouble, String)> {
+        let state = self.0.lock();
+        let current = || state.troubles.iter().filter(|(_, spell)| !spell.is_over(now));
+        current().find(|(_, spell)| spell.last >= spell.first + WARN_AFTER)?;
+        let (&trouble, spell) = current().next()?;
+        let (_, advice) = trouble.texts();
+        Some(match &spell.detail {
+            Some(detail) => (trouble, format!("{detail}; {advice}")),
+            None => (trouble, advice.to_owned()),
+        })
+    }
+}
+
+impl Spell {
+    fn is_over(&self, now: Instant) -> bool {
+        now >= self.last + OVER_AFTER
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_names_the_cause_of_a_lasting_trouble_until_nobody_meets_it() {
+        let start = clock::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let health = Health::new(start);
+        let warned = |seconds| health.warning(at(seconds)).map(|(trouble, _)| trouble);
+        for seconds in [0, 10, 12, 14] {
+            health.handle_trouble(Trouble::Pool, None, at(seconds));
+            assert_eq!(warned(seconds), None);
+        }
+        health.handle_trouble(Trouble::Pool, None, at(15));
+        assert_eq!(warned(15), Some(Trouble::Pool));
+        health.handle_trouble(Trouble::Replica, None, at(16));
+        assert_eq!([warned(16), warned(19)], [Some(Trouble::Replica), None]);
+    }
+}

@@ -1,0 +1,94 @@
+//! Calls that change several topics, and calls that wait for one.
+
+use std::time::Duration;
+
+use exosphere::{live::*, postgres::Tx};
+use futures_util::future::join_all;
+use serde_json::Value;
+
+use super::{
+    ADDED, Site, connect, until_true,
+    weak::{honest, list},
+};
+use crate::support::{meet, now, post};
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn transfers_that_name_their_topics_in_any_order_never_deadlock() {
+    async fn pay(mut tx: Tx, Path(from): Path<i32>, Data(payees): Data<Vec<i32>>) -> Result {
+        tx.lock(payees.iter().map(|id| format!("/list/{id}"))).await?;
+        let book = "UPDATE accounts SET cents = cents + $2 WHERE id = $1";
+        for id in &payees {
+            sqlx::query(book).bind(id).bind(1).execute(&mut *tx).await?;
+            sqlx::query(book).bind(from).bind(-1).execute(&mut *tx).await?;
+            tx.change_in(&format!("/list/{id}"), ADDED, "received".to_owned()).await?;
+        }
+        tx.change(ADDED, "paid".to_owned()).await
+    }
+    let site = Site::new().await;
+    site.run("CREATE TABLE accounts AS SELECT id, 0 AS cents FROM generate_series(0, 3) AS id")
+        .await;
+    let bank = list().on("pay", pay);
+    let nodes = [site.wire(5, bank.clone()).await, site.wire(5, bank).await];
+    meet(nodes.each_ref().map(|node| &node.tower.node)).await;
+    let pay_often = async |user: usize| {
+        for round in 0..20 {
+            let mut payees = [(user + 1 + round % 3) % 4, (user + 1 + (round + 1) % 3) % 4];
+            payees.rotate_left(user / 4);
+            let path = format!("/list/{}?user=u{user}", user % 4);
+            let call = format!(r#"["pay",{payees:?}]"#);
+            let answer = post(nodes[user / 4].tower.http, &path, call.as_bytes()).await;
+            assert_eq!(answer.status, 200, "{}", answer.body);
+        }
+    };
+
+    join_all((0..8).map(pay_often)).await;
+
+    assert_eq!(site.count("sum(abs(cents)) FROM accounts").await, 0);
+    assert_eq!(site.count("sum(version)::bigint FROM exosphere.states").await, 8 * 20 * 3);
+    for node in &nodes {
+        node.tower.node.shutdown().await;
+        node.pool.close().await;
+    }
+    until_true(&site.server, "count(*) = 0 FROM pg_stat_activity WHERE application_name = 'node'")
+        .await;
+    assert_eq!(site.count("sum(deadlocks)::bigint FROM pg_stat_database").await, 0);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn calls_that_wait_for_topics_leave_the_pool_to_others_in_time() {
+    async fn pay(mut tx: Tx, Data(payee): Data<String>) -> Result {
+        tx.change_in(&payee, ADDED, "received".to_owned()).await
+    }
+    let site = Site::new().await;
+    let node = site.wire(4, list().on("pay", pay)).await;
+    let job = site.server.answers().await;
+    let hold = "BEGIN; SELECT exosphere.lock('/list/held' || id) FROM generate_series(0, 9) AS id";
+    job.batch_execute(hold).await.unwrap();
+    let pay = async |user: usize| {
+        let (path, call) =
+            (format!("/list/{user}?user=u{user}"), format!(r#"["pay","/list/held{}"]"#, user % 10));
+        post(node.tower.http, &path, call.as_bytes()).await.status
+    };
+
+    let chatting = async {
+        honest::names(&node.tower.node, "/list/held").await;
+        let ana = connect(&node.tower, "ana").await;
+        let chat = ana.subscribe("/list/chat").await.unwrap();
+        for _ in 0..10 {
+            let began = now();
+            chat.call::<Value>("add", "tea").await.unwrap();
+            assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+        }
+        job.batch_execute("COMMIT").await.unwrap();
+    };
+    let (statuses, ()) = tokio::join!(join_all((0..40).map(pay)), chatting);
+
+    assert_eq!(statuses, [200; 40]);
+    assert_eq!(
+        site.count("sum(version)::bigint FROM exosphere.states WHERE topic ~ 'held'").await,
+        40
+    );
+    honest::calms_down(&node.tower.node).await;
+}

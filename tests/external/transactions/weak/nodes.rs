@@ -1,0 +1,126 @@
+//! Several nodes, of which some lose the database or freeze.
+
+use std::time::Duration;
+
+use exosphere::client::{Client, ListenError};
+use rustix::process::Signal;
+
+use super::{
+    cable::Cable,
+    honest::{self, LONG_WAIT},
+    list,
+};
+use crate::{
+    support::{Chat, TIMEOUT, get, meet, now, post, reserved_addr, until, within},
+    transactions::{ADDED, Site, next, until_true},
+};
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_node_that_alone_lacks_the_database_sends_its_clients_away_in_time() {
+    let site = Site::new().await;
+    let nodes = [site.wire(4, list()).await, site.wire(4, list()).await];
+    meet(nodes.each_ref().map(|node| &node.tower.node)).await;
+    let health = async |at: usize| get(nodes[at].tower.http, "/healthz").await;
+    let ana =
+        Client::builder([format!("ws://{}/live?user=ana", nodes[0].tower.http)]).await.unwrap();
+    let list = ana.subscribe("/list/1").await.unwrap();
+    let mut added = list.on(ADDED);
+
+    nodes[0].cable.cut();
+    let began = now();
+    list.call::<serde_json::Value>("add", "tea").await.unwrap();
+    assert_eq!(next(&mut added).await, "tea");
+    println!("the call was answered after {:?}", began.elapsed());
+    assert!(began.elapsed() < LONG_WAIT);
+    assert!(health(0).await.body.contains("database"));
+    assert_eq!([health(0).await.status, health(1).await.status], [503, 200]);
+    honest::names(&nodes[0].tower.node, "cannot use the database").await;
+    assert!(honest::warnings(&nodes[1].tower.node).is_empty());
+
+    nodes[1].cable.cut();
+    honest::names(&nodes[1].tower.node, "cannot use the database").await;
+    assert_eq!([health(0).await.status, health(1).await.status], [200, 200]);
+    let relays = nodes.each_ref().map(|node| node.tower.node.report().member.relay.unwrap());
+    assert!(relays.iter().all(|relay| relay.error.is_some()), "{relays:?}");
+
+    for node in &nodes {
+        node.cable.mend();
+    }
+    list.call::<serde_json::Value>("add", "milk").await.unwrap();
+    for node in &nodes {
+        honest::calms_down(&node.tower.node).await;
+    }
+    assert_eq!([health(0).await.status, health(1).await.status], [200, 200]);
+    assert_eq!(site.items().await, ["tea", "milk"]);
+}
+
+/// Starts a process of `site.rs`.
+async fn start(site: &Site, url: &str) -> Chat {
+    let (http, secret) = (reserved_addr().to_string(), site.place.secret());
+    let arguments = [&http, site.place.cluster(), secret.to_str().unwrap(), url];
+    Chat::start_program(env!("CARGO_BIN_EXE_tx-site"), &site.place, &arguments).await
+}
+
+/// Waits until a process says whether it is the relay, and how many members it sees.
+async fn until_status(node: &Chat, is_relay: bool, members: usize) {
+    let has_status = async {
+        while get(node.http(), "/status").await.body != format!("[{is_relay},{members}]") {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    within(TIMEOUT, "the node has its status", has_status).await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn readers_get_a_gap_for_what_only_a_lost_relay_has_published() {
+    let site = Site::new().await;
+    let cable = Cable::to(site.server.port).await;
+    let mut lone = start(&site, &site.server.url()).await;
+    until_status(&lone, true, 1).await;
+    let other = start(&site, &cable.url()).await;
+    until_status(&other, false, 2).await;
+    let client = Client::builder([format!("ws://{}/live", other.http())]).await.unwrap();
+    let mut feed = client.subscribe("/feed").await.unwrap().on(ADDED);
+    let emit = |text| format!(r#"SELECT exosphere.emit('/feed', 'added', '"{text}"')"#);
+    site.run(&emit("shared")).await;
+    assert_eq!(next(&mut feed).await, "shared");
+
+    lone.signal(Signal::USR1);
+    cable.cut();
+    until_status(&lone, true, 1).await;
+    site.run(&emit("lost")).await;
+    until_true(&site.server, "NOT EXISTS (SELECT FROM exosphere.outbox)").await;
+    lone.kill().await;
+    site.run(&emit("later")).await;
+    cable.mend();
+
+    let heard = within(TIMEOUT, "the reader learns of its loss", feed.next()).await;
+    assert!(matches!(heard, Err(ListenError::Gap)), "{heard:?}");
+    assert_eq!(next(&mut feed).await, "later");
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_node_that_freezes_in_a_large_result_frees_its_topic() {
+    let site = Site::new().await;
+    // Only TCP has a timeout for a peer that does not read.
+    for url in [site.server.url(), site.server.socket_url()] {
+        let frozen = start(&site, &url).await;
+        let http = frozen.http();
+        let reading =
+            crate::support::spawn(async move { post(http, "/list/1", br#"["read"]"#).await });
+        let waits_in =
+            |event| format!("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = '{event}')");
+        until_true(&site.server, &waits_in("PgSleep")).await;
+        frozen.signal(Signal::STOP);
+        until_true(&site.server, &waits_in("ClientWrite")).await;
+
+        let other = site.start(list()).await;
+        until("the node is ready", || other.node.report().member.relay.is_some()).await;
+        assert_eq!(post(other.http, "/list/1?user=ana", br#"["add","tea"]"#).await.status, 200);
+        reading.abort();
+        other.node.shutdown().await;
+    }
+}
