@@ -137,7 +137,7 @@ impl ReceiveQueue {
     pub(super) fn route_frame(&mut self, frame: FromNode, has_subscribed: bool) {
         let has_version = |json: serde_json::Value| json["version"].is_u64();
         match &frame {
-            FromNode::Message { id, topic, message, order, .. }
+            FromNode::Message { id, topic, cause, message, order, .. }
                 if self.is_followed(topic) && message.parse_json().is_ok_and(has_version) =>
             {
                 let received = Received {
@@ -148,7 +148,9 @@ impl ReceiveQueue {
                 };
                 let change = Event::Message(received);
                 self.notify_followers(topic, &change);
-                if (!has_subscribed || self.is_push_only) && self.seen.record(topic, *id, None) {
+                if (!has_subscribed || self.is_push_only)
+                    && self.seen.record(topic, *id, cause.clone())
+                {
                     self.deliver_state_event(change);
                 }
             }
@@ -783,6 +785,28 @@ mod tests {
         assert_eq!(inbox.poll_confirmable_mark(2), None);
         assert_eq!(inbox.next(), None, "the message came before");
         assert_eq!(inbox.poll_confirmable_mark(2), Some(1));
+    }
+
+    #[test]
+    fn a_change_of_a_state_that_a_second_relay_publishes_is_a_duplicate() {
+        let mut inbox = ReceiveQueue::new(false);
+        let (follower, _changes) = mpsc::channel(1);
+        inbox.followers.push(("/list".to_owned(), follower));
+        let topic = TopicName::parse("/list").unwrap();
+        let cause = Some(NamedCause { name: "key".to_owned(), keyed_at: Some(7) });
+        let [first, second] =
+            [1, 2].map(|node| MessageId::new(NodeId::from_bits(node), Seq::FIRST));
+        let change = FromNode::Message {
+            id: first,
+            topic: topic.clone(),
+            cause: cause.clone(),
+            message: r#"{"version":1}"#.into(),
+            ask: None,
+            order: None,
+            is_value: false,
+        };
+        inbox.route_frame(change, false);
+        assert!(!inbox.seen.record(&topic, second, cause));
     }
 
     #[test]
