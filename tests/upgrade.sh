@@ -9,6 +9,7 @@
 # one after the other, and starts the current `chat` on its store. It fails if a message is lost or comes twice, or if
 # the nodes do not form one cluster after each step. Then `upgrade-licensed.sh` runs both versions under a licence.
 # `upgrade.mjs` also upgrades an `App` while clients make calls. That needs Node, and `npm ci --prefix tests/clients`.
+# From 0.2.1 on, a test also lets both versions share a database while its schema is updated. That needs PostgreSQL.
 #
 # `bash .ci/release upgrade` runs this for the oldest and the newest commit in `RELEASED`. The commit's programs stay
 # in `target/released`. Two variables concern the current programs:
@@ -24,6 +25,7 @@ target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 released=$target/released
 old_chat=$released/chat-$commit
 old_app=$released/app-$commit
+old_orders=$released/orders-$commit
 profile=${PROFILE:-test}
 case $profile in
     dev | test) current=$target/debug ;;
@@ -35,9 +37,11 @@ if ! git merge-base --is-ancestor f73b5736 "$commit"; then
     exit 2
 fi
 
+has_postgres() { git merge-base --is-ancestor 0c105a58 "$commit"; }
+
 # All commits share one target folder, so their dependencies are built once. Cargo detects changes by the times of
 # files: without `--touch`, it would take the build of another commit for fresh.
-if [[ ! -x $old_chat || ! -x $old_app ]]; then
+if [[ ! -x $old_chat || ! -x $old_app ]] || { has_postgres && [[ ! -x $old_orders ]]; }; then
     rm -rf "$released/source"
     mkdir -p "$released/source"
     git archive "$commit" | tar -x --touch -C "$released/source"
@@ -50,10 +54,17 @@ if [[ ! -x $old_chat || ! -x $old_app ]]; then
         sed -n '/^\[profile\.dev/,/^$/p' "$root/Cargo.toml" >> Cargo.toml
         cp "$root/tests/released/f73b5736/app.rs" examples/released-app.rs
         examples=(--example chat --example released-app)
+        if has_postgres; then
+            cp "$root/tests/released/0c105a58/orders.rs" examples/released-orders.rs
+            examples+=(--example released-orders --features sqlx-0_9)
+        fi
         CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked "${examples[@]}" --target-dir "$released/target"
     )
     mv "$released/target/debug/examples/chat" "$old_chat"
     mv "$released/target/debug/examples/released-app" "$old_app"
+    if has_postgres; then
+        mv "$released/target/debug/examples/released-orders" "$old_orders"
+    fi
 fi
 
 # These options are those of `tests/all.sh --build`, whose build is used again.
@@ -69,5 +80,10 @@ fi
 script=${commit:0:8}
 [[ -d tests/released/script/$script ]] || script=f73b5736
 node tests/clients/drivers/script/upgrade.mjs "$old_app" "$current/released-app" "$script"
+
+if has_postgres; then
+    RELEASED_ORDERS=$old_orders cargo test --workspace --all-features --profile "$profile" --test external \
+        -- --ignored nodes_of_both_versions_serve_one_database
+fi
 
 bash tests/upgrade-licensed.sh "$old_chat" "$current/examples/chat" "$current/examples/license"

@@ -39,7 +39,7 @@ use tokio::{
 
 pub(crate) use self::relay::Relay;
 use self::{
-    connections::Connections,
+    connections::{Connections, max_leases},
     health::Trouble,
     line::Line,
     record::CallRecord,
@@ -89,6 +89,8 @@ pub(crate) struct Database {
     turns: Turns,
     /// The right to wait in the database for a topic that was locked before.
     patience: Semaphore,
+    /// The right to load. Slow loads leave a quarter of the connections to calls.
+    loads: Semaphore,
     committed: Notify,
     pub(crate) status: RelayStatus,
 }
@@ -98,6 +100,7 @@ impl Database {
         let connections = Arc::new(Connections::new(pool));
         Self {
             line: Line::new(Arc::clone(&connections)),
+            loads: Semaphore::new((max_leases(&connections.pool) * 3 / 4).max(1)),
             connections,
             roles: Arc::default(),
             turns: Turns::default(),
@@ -144,6 +147,7 @@ impl Database {
     }
 
     async fn run_load(&self, load: TransactionalLoad<'_>) -> Result<Versioned> {
+        let _permit = self.connections.health.wait(Trouble::Pool, None, self.loads.acquire()).await;
         let options = "ISOLATION LEVEL REPEATABLE READ READ ONLY";
         let mut lease = self.connections.begin(options, "exosphere._begin('10s')").await?;
         let version = read_version(lease.fetch(version_sql(load.topic)).await?)?;

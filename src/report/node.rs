@@ -242,11 +242,12 @@ pub struct MemberReport {
 pub struct RelayReport {
     /// Whether this node is the one that publishes. The others report no backlog.
     pub is_active: bool,
-    /// How many committed events waited at the last count, up to 100,000.
+    /// How many committed events waited at the last count. Beyond 500,000, it is an estimate. With an
+    /// `error`, it may be out of date.
     pub backlog: u64,
     /// How old the oldest of them was, or for how long the relay has failed.
     pub age_ms: u64,
-    /// Why the relay cannot use the database.
+    /// Why the relay cannot read its events.
     pub error: Option<String>,
 }
 

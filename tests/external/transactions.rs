@@ -1,7 +1,8 @@
-//! `Tx` and the relay, with a real PostgreSQL. `faults.rs` has nodes and databases that fail.
+//! `Tx` and the relay, with a real PostgreSQL. In `faults.rs`, nodes and databases fail. In `weak.rs`, they half work.
 
 mod calls;
 mod faults;
+mod guide;
 mod locks;
 mod relay;
 mod released;

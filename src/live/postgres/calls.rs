@@ -11,7 +11,7 @@ use super::{
     lease::Lease,
     record::{CallRecord, IS_REPEAT},
     sql::has_code,
-    transaction::{AfterCommit, NO_WAIT, SHORT_WAIT, Topics, Transaction, is_conflict, lock_sql},
+    transaction::{AfterCommit, NO_WAIT, SHORT_WAIT, Topics, Transaction, is_conflict},
     tx::Tx,
 };
 use crate::{
@@ -103,10 +103,7 @@ impl Database {
             // A busy topic goes only to calls that wait in the database. But many such waits would fill the pool.
             let patience = (tries > 0).then(|| self.patience.try_acquire());
             let wait = if matches!(patience, Some(Err(_))) { NO_WAIT } else { SHORT_WAIT };
-            let mut expressions = record.begin_sql();
-            if !topics.is_empty() {
-                expressions = format!("{expressions}, {}", lock_sql(topics, wait));
-            }
+            let expressions = record.begin_sql(topics, wait, self.line.has_current_schema());
             match self.connections.begin("", &expressions).await {
                 Err(error) if is_conflict(&error) => drop(patience),
                 begun => return begun,

@@ -48,7 +48,6 @@ pub(super) struct Connections {
     pub(super) pool: PgPool,
     pub(super) health: Health,
     pub(super) watchlist: Watchlist,
-    /// One less than the pool has connections. So a handler can also use the pool itself, without a deadlock.
     permits: Arc<Semaphore>,
     /// `None` unless [`keep_spares`](Self::keep_spares) runs.
     spares: Mutex<Option<Vec<Held>>>,
@@ -65,12 +64,11 @@ pub(super) struct Held {
 
 impl Connections {
     pub(super) fn new(pool: PgPool) -> Self {
-        let permits = pool.options().get_max_connections().saturating_sub(1).max(1);
         Self {
+            permits: Arc::new(Semaphore::new(max_leases(&pool))),
             pool,
             health: Health::new(clock::now()),
             watchlist: Watchlist::new(uuid::Uuid::new_v4().as_fields().0),
-            permits: Arc::new(Semaphore::new((permits as usize).min(Semaphore::MAX_PERMITS))),
             spares: Mutex::new(None),
             reconnected: Notify::new(),
             tasks: OnceLock::new(),
@@ -196,6 +194,12 @@ impl Held {
         };
         let _ = within(RETURN_WITHIN, returning).await;
     }
+}
+
+/// Returns one less than the pool has connections. So a handler can also use the pool itself, without a deadlock.
+pub(super) fn max_leases(pool: &PgPool) -> usize {
+    let leases = pool.options().get_max_connections().saturating_sub(1);
+    (leases as usize).clamp(1, Semaphore::MAX_PERMITS)
 }
 
 /// Tries a second time if a connection had ended while it was idle. The other idle ones are closed by then.

@@ -1,6 +1,6 @@
 //! [`CallRecord`]: the row with a call's outcome. The first answer or lasting refusal counts for all its runs.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -12,6 +12,7 @@ use super::{
     lease::{Lease, STASHED},
     roles::Roles,
     sql::{has_code, quote},
+    transaction::{Topics, lock_sql},
 };
 use crate::{
     api::handler::ErrorOrigin,
@@ -53,10 +54,15 @@ impl CallRecord {
         Self { id: quote(&id), digest: digest_of(call.name, call.data.get()) }
     }
 
-    /// Returns the SQL expression that waits for any other run of the call, and fails with [`IS_REPEAT`] if it has an
-    /// outcome.
-    pub(super) fn begin_sql(&self) -> String {
-        format!("exosphere._begin_call({}, NULL)", self.id)
+    /// Returns the SQL expressions that wait for any other run of the call, and lock `topics`. They fail with
+    /// [`IS_REPEAT`] if the call has an outcome.
+    pub(super) fn begin_sql(&self, topics: &Topics, wait: Duration, is_current: bool) -> String {
+        let id = &self.id;
+        if is_current && topics.len() <= 1 {
+            let topic = topics.first().map_or_else(|| "NULL".to_owned(), |topic| quote(topic));
+            return format!("exosphere._begin_run({id}, {topic}, '{}')", wait.as_millis());
+        }
+        format!("exosphere._begin_call({id}, NULL), {}", lock_sql(topics, wait))
     }
 
     pub(super) async fn look_up(

@@ -34,6 +34,10 @@ const BELL: &str = "@postgres";
 /// The least time between two reads, and between two rings of one node. Under load, each then serves many calls.
 const SPACING: Duration = Duration::from_millis(4);
 
+/// The time for each row of a small batch, up to a limit. A read costs more than its rows, so a busy relay reads seldom.
+const BUSY_SPACING_PER_ROW: Duration = Duration::from_millis(2);
+const MAX_BUSY_SPACING: Duration = Duration::from_millis(12);
+
 /// The time for a full batch. A bulk of rows must not overflow its topic faster than pages read.
 const FULL_BATCH_TAKES: Duration = Duration::from_millis(25);
 
@@ -134,7 +138,8 @@ impl Relay {
                 continue;
             }
             self.outbox.lock().handle_caught_up();
-            sleep_until((began + SPACING).into()).await;
+            let spacing = (BUSY_SPACING_PER_ROW * published).clamp(SPACING, MAX_BUSY_SPACING);
+            sleep_until((began + spacing).into()).await;
             tokio::select! {
                 biased;
                 () = sleep_until((began + POLL_EVERY).into()) => {}

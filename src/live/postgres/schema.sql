@@ -204,11 +204,14 @@ BEGIN
 END $$;
 
 
--- For nodes.
+-- For nodes. Each statement and each nested function counts here, because every call runs them.
 
 CREATE OR REPLACE FUNCTION exosphere._enqueue(kind text, target text, message text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    message := exosphere._sized('the event', message, 1048576);
+    -- A character has at most four bytes in UTF-8.
+    IF octet_length(message) > 1048576 / 4 THEN
+        message := exosphere._sized('the event', message, 1048576);
+    END IF;
     INSERT INTO exosphere.outbox (kind, target, message) VALUES (kind, target, message);
 END $$;
 
@@ -217,27 +220,38 @@ CREATE OR REPLACE FUNCTION exosphere._change(name text, field text) RETURNS bigi
 DECLARE
     raised bigint;
 BEGIN
-    INSERT INTO exosphere.states AS state VALUES (name, 1, pg_current_xact_id())
-    ON CONFLICT (topic) DO UPDATE SET version = state.version + 1, changed_by = excluded.changed_by
-    WHERE state.changed_by IS DISTINCT FROM excluded.changed_by
-    RETURNING version INTO raised;
+    UPDATE exosphere.states SET version = version + 1, changed_by = pg_current_xact_id()
+    WHERE topic = name AND changed_by IS DISTINCT FROM pg_current_xact_id() RETURNING version INTO raised;
     IF NOT FOUND THEN
-        raised := exosphere._raise_again(name);
+        raised := exosphere._raise_new_or_again(name);
     END IF;
-    field := exosphere._sized('the change', '{"version":' || raised || ',' || field || '}', 1048576);
+    field := '{"version":' || raised || ',' || field || '}';
+    IF octet_length(field) > 1048576 / 4 THEN
+        field := exosphere._sized('the change', field, 1048576);
+    END IF;
     INSERT INTO exosphere.outbox (kind, target, message) VALUES ('topic', name, field);
     RETURN raised;
 END $$;
 
--- The table is empty outside transactions, so its statistics are never right.
-CREATE OR REPLACE FUNCTION exosphere._raise_again(name text) RETURNS bigint
+-- Raises the version of a state that has no row, or that this transaction has changed before.
+-- `further_versions` is empty outside transactions, so its statistics are never right, and the plan is fixed.
+CREATE OR REPLACE FUNCTION exosphere._raise_new_or_again(name text) RETURNS bigint
 LANGUAGE plpgsql SET enable_seqscan = off SET enable_sort = off SET jit = off AS $$
 DECLARE
-    stored bigint := (SELECT version FROM exosphere.states WHERE topic = name);
-    latest bigint := (SELECT version FROM exosphere.further_versions WHERE topic = name AND version > stored
-        ORDER BY version DESC LIMIT 1);
+    stored bigint;
+    latest bigint;
 BEGIN
+    SELECT version INTO stored FROM exosphere.states WHERE topic = name AND changed_by = pg_current_xact_id();
+    IF NOT FOUND THEN
+        INSERT INTO exosphere.states AS state VALUES (name, 1, pg_current_xact_id())
+        ON CONFLICT (topic) DO UPDATE SET version = state.version + 1, changed_by = excluded.changed_by
+        RETURNING version INTO stored;
+        RETURN stored;
+    END IF;
+    SELECT version INTO latest FROM exosphere.further_versions WHERE topic = name AND version > stored
+    ORDER BY version DESC LIMIT 1;
     INSERT INTO exosphere.further_versions VALUES (name, coalesce(latest, stored) + 1, latest IS NULL);
+    SET LOCAL exosphere.has_further_versions = 'on';
     RETURN coalesce(latest, stored) + 1;
 END $$;
 
@@ -262,19 +276,17 @@ END $$;
 
 -- Fails on a standby, whose data may be old. Limits for how long a frozen or cancelled transaction keeps its locks.
 CREATE OR REPLACE FUNCTION exosphere._begin(longest_statement text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    -- This is cheaper than `SET`. A frozen node's waiting transactions must fail before its first one ends, or each would
+    -- get the lock in turn. Only TCP's timeout ends a process that waits to send, and other systems log that they lack it.
+    settings text := concat(
+        set_config('idle_in_transaction_session_timeout', '5s', true),
+        set_config('lock_timeout', '2s', true),
+        CASE WHEN strpos(version(), 'linux') > 0 THEN set_config('tcp_user_timeout', '5s', true) END,
+        CASE WHEN current_setting('statement_timeout') = '0' THEN set_config('statement_timeout', longest_statement, true) END);
 BEGIN
     IF pg_is_in_recovery() THEN
         RAISE read_only_sql_transaction USING MESSAGE = 'exosphere: this server is a standby, so connect to the primary';
-    END IF;
-    -- A frozen node's waiting transactions must fail before its first one ends, or each would get the lock in turn.
-    SET LOCAL idle_in_transaction_session_timeout = '5s';
-    SET LOCAL lock_timeout = '2s';
-    -- No other timeout ends a process that waits to send a result. Other systems would only log that they lack this.
-    IF version() LIKE '%linux%' THEN
-        SET LOCAL tcp_user_timeout = '5s';
-    END IF;
-    IF current_setting('statement_timeout') = '0' THEN
-        longest_statement := set_config('statement_timeout', longest_statement, true);
     END IF;
 END $$;
 
@@ -298,24 +310,44 @@ BEGIN
     END IF;
 END $$;
 
+-- Does the same as `_begin_call`, but gives up after `wait`.
+CREATE OR REPLACE FUNCTION exosphere._begin_run(call_id text, state text, wait text) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    effects text := concat(
+        exosphere._begin('25s'), set_config('lock_timeout', wait, true), pg_advisory_xact_lock(hashtextextended(call_id, 0)));
+BEGIN
+    -- One statement does the usual case.
+    PERFORM FROM exosphere.states WHERE topic = state AND current_setting('transaction_isolation') = 'read committed'
+        AND NOT EXISTS (SELECT FROM exosphere.calls WHERE id = call_id) FOR NO KEY UPDATE;
+    IF NOT FOUND THEN
+        IF EXISTS (SELECT FROM exosphere.calls WHERE id = call_id) THEN
+            RAISE SQLSTATE 'XS001' USING MESSAGE = 'exosphere: this call is a repeat, and gets its first outcome';
+        ELSIF state IS NOT NULL THEN
+            PERFORM exosphere._lock(state);
+        END IF;
+    END IF;
+    effects := set_config('lock_timeout', '2s', true);
+END $$;
+
 -- Stores and returns a call's answer. It gets the version of `state`, if this transaction has changed that.
 CREATE OR REPLACE FUNCTION exosphere._end_call(call_id text, digest bigint, state text, answer text) RETURNS text
-LANGUAGE plpgsql SET enable_seqscan = off AS $$
+LANGUAGE plpgsql AS $$
 DECLARE
-    raised bigint;
+    stored text;
 BEGIN
-    SELECT coalesce((SELECT max(version) FROM exosphere.further_versions WHERE topic = state AND version > own.version),
-        version) INTO raised
-    FROM exosphere.states AS own WHERE topic = state AND changed_by = pg_current_xact_id();
-    IF FOUND THEN
-        answer := '{"version":' || raised || ',"data":' || coalesce(answer, 'null') || '}';
-        answer := exosphere._sized('the answer', answer, 1048576);
+    IF current_setting('exosphere.has_further_versions', true) = 'on' THEN
+        SET CONSTRAINTS exosphere.store_version IMMEDIATE;
     END IF;
-    INSERT INTO exosphere.calls (id, digest, answer) VALUES (call_id, digest, answer) ON CONFLICT DO NOTHING;
+    INSERT INTO exosphere.calls AS call (id, digest, answer) VALUES (call_id, digest, coalesce((
+        SELECT '{"version":' || version || ',"data":' || coalesce(answer, 'null') || '}'
+        FROM exosphere.states WHERE topic = state AND changed_by = pg_current_xact_id()), answer))
+    ON CONFLICT DO NOTHING RETURNING call.answer INTO stored;
     IF NOT FOUND THEN
         RAISE serialization_failure USING MESSAGE = 'exosphere: another run of this call has ended first';
+    ELSIF octet_length(stored) > 1048576 / 4 THEN
+        RETURN exosphere._sized('the answer', stored, 1048576);
     END IF;
-    RETURN answer;
+    RETURN stored;
 END $$;
 
 -- Waits for any other run of a call, and returns its first outcome. `refusal` becomes that, if there is none.
@@ -368,7 +400,8 @@ END $$;
 DO $$
 DECLARE
     added_tables text[] := '{exosphere.further_versions, exosphere.deleted}';
-    added_functions text[] := '{exosphere._check_role, exosphere._as_owner, exosphere._raise_again}';
+    added_functions text[] :=
+        '{exosphere._check_role, exosphere._as_owner, exosphere._raise_new_or_again, exosphere._begin_run}';
     states pg_class := (SELECT pg_class FROM pg_class WHERE oid = 'exosphere.states'::regclass);
     command text;
 BEGIN

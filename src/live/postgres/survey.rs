@@ -46,7 +46,7 @@ pub(super) async fn run(
         let is_stuck = "state = 'active' AND wait_event_type = 'Client' \
             AND query_start < now() - interval '7s' \
             AND pid IN (SELECT pid FROM pg_locks WHERE relation = 'exosphere.states'::regclass \
-                AND mode = 'RowExclusiveLock')";
+                AND mode <> 'AccessShareLock')";
         terminate(line, is_stuck).await?;
     }
     Ok(())

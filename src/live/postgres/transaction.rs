@@ -111,18 +111,11 @@ impl Transaction {
 
 /// Returns the SQL expressions that lock these topics, and wait for each for at most `wait`.
 pub(super) fn lock_sql(topics: &Topics, wait: Duration) -> String {
-    let lock = |topic: &TopicName| format!("exosphere._lock({})", quote(topic));
-    match Vec::from_iter(topics).as_slice() {
-        [topic] => waiting_at_most(wait, &lock(topic)),
-        // A `SELECT` has at most 1,664 columns.
-        topics => {
-            let names = topics.iter().map(|topic| quote(topic)).collect::<Vec<_>>().join(", ");
-            let all = format!(
-                "(SELECT count(exosphere._lock(topic)) FROM unnest(ARRAY[{names}]) AS topic)"
-            );
-            waiting_at_most(wait, &all)
-        }
-    }
+    let names = Vec::from_iter(topics.iter().map(|topic| quote(topic))).join(", ");
+    let all = format!(
+        "(SELECT count(exosphere._lock(topic)) FROM unnest(ARRAY[{names}]::text[]) AS topic)"
+    );
+    waiting_at_most(wait, &all)
 }
 
 /// Returns SQL expressions that evaluate one with another `lock_timeout`. PostgreSQL evaluates them in their order.

@@ -223,7 +223,7 @@ async fn a_call_takes_four_round_trips_ends_in_a_commit_and_has_no_data_in_its_s
         node.cable.take_requests();
         let _ = list.call::<Value>(name, data).await;
         let mut all = node.cable.take_requests().into_iter();
-        all.find(|requests| requests.concat().contains("_begin_call")).unwrap()
+        all.find(|requests| requests.concat().contains("_begin_run")).unwrap()
     };
 
     let mut calls = Vec::new();

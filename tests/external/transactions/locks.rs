@@ -92,3 +92,34 @@ async fn calls_that_wait_for_topics_leave_the_pool_to_others_in_time() {
     );
     honest::calms_down(&node.tower.node).await;
 }
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn slow_loads_leave_a_connection_to_calls() {
+    async fn slow(mut tx: Tx) -> Result<Versioned> {
+        sqlx::raw_sql("SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock_shared(7)")
+            .execute(&mut *tx)
+            .await?;
+        Ok(tx.versioned(()))
+    }
+    let site = Site::new().await;
+    let node = site.wire(4, list().load(slow)).await;
+    let blocker = site.server.answers().await;
+    blocker.batch_execute("SELECT pg_advisory_lock(7)").await.unwrap();
+    let ana = connect(&node.tower, "ana").await;
+
+    let loading =
+        join_all((0..8).map(async |id| ana.shared_state::<()>(&format!("/list/{id}")).await));
+    let calling = async {
+        until_true(&site.server, "count(*) >= 2 FROM pg_locks WHERE NOT granted").await;
+        assert_eq!(
+            post(node.tower.http, "/list/9?user=bob", br#"["add","tea"]"#).await.status,
+            200
+        );
+        assert_eq!(site.count("count(*) FROM pg_locks WHERE NOT granted").await, 2);
+        blocker.batch_execute("SELECT pg_advisory_unlock(7)").await.unwrap();
+    };
+    let (loaded, ()) = tokio::join!(loading, calling);
+
+    assert!(loaded.iter().all(Result::is_ok));
+}

@@ -1,5 +1,7 @@
 //! This version works with the database that a released version wrote, and with that version's application.
 
+use std::cell::Cell;
+
 use exosphere::{
     client::{Client, Committed},
     live::Event,
@@ -8,7 +10,7 @@ use exosphere::{
 use super::{ADDED, next};
 use crate::{
     postgres::Postgres,
-    support::{Chat, Place, TIMEOUT, reserved_addr, within},
+    support::{Chat, Place, TIMEOUT, reserved_addr, until, within},
 };
 
 const DATABASE: &str = include_str!("../../released/0c105a58/database.sql");
@@ -62,4 +64,54 @@ async fn start_orders(server: &Postgres, place: &Place, options: &[&str]) -> (Ch
     let connecting = Client::builder([format!("ws://{address}/live")]).retry_first_connection();
     let guest = within(TIMEOUT, "the program serves", connecting.connect()).await.unwrap();
     (orders, guest)
+}
+
+/// Goal: while a database is updated and its nodes are replaced, old nodes go on, and can start again.
+///
+/// Method: `tests/upgrade.sh` names the program of 0.2.1 in `RELEASED_ORDERS`. Otherwise today's stands in for it.
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn nodes_of_both_versions_serve_one_database_through_its_update() {
+    let new = env!("CARGO_BIN_EXE_released-orders");
+    let old = std::env::var("RELEASED_ORDERS").unwrap_or_else(|_| new.to_owned());
+    let server = Postgres::start().await;
+    server.answers().await.batch_execute(DATABASE).await.unwrap();
+    let place = Place::new("released-nodes");
+    let addresses = [reserved_addr(), reserved_addr()];
+    let start = async |program: &str, at: usize, options: &[&str]| {
+        let (address, url) = (addresses[at].to_string(), server.url());
+        let args = [&[&address, "released", &url], options].concat();
+        let node = Chat::spawn_program(program, &place, &args);
+        let connecting = Client::builder([format!("ws://{address}/live")]).retry_first_connection();
+        drop(within(TIMEOUT, "the program serves", connecting.connect()).await.unwrap());
+        node
+    };
+    let mut nodes = [start(&old, 0, &[]).await, start(&old, 1, &[]).await];
+    let guest = Client::builder(addresses.map(|at| format!("ws://{at}/live"))).await.unwrap();
+    let list = guest.shared_state("/list/1").reduce(ADDED, Vec::push).await.unwrap();
+    let mut added = list.on(ADDED);
+    let calls = Cell::new(0);
+    let is_over = Cell::new(false);
+
+    let calling = async {
+        while !is_over.get() {
+            let text = calls.get().to_string();
+            let Committed { version, .. } = list.change::<i64>("add", &text).await.unwrap();
+            assert_eq!((version, next(&mut added).await), (calls.get() + 3, text));
+            calls.update(|calls| calls + 1);
+        }
+    };
+    let replacing = async {
+        for (at, program) in [(1, new), (0, old.as_str()), (1, old.as_str()), (0, new), (1, new)] {
+            nodes[at].kill().await;
+            nodes[at] = start(program, at, &["install"]).await;
+            let before = calls.get();
+            until("the calls go on", || calls.get() > before + 20).await;
+        }
+        is_over.set(true);
+    };
+    tokio::join!(calling, replacing);
+
+    let rows = server.answers().await.query_one("SELECT count(*) FROM items", &[]).await.unwrap();
+    assert_eq!(rows.get::<_, i64>(0).unsigned_abs(), calls.get() + 2);
 }
