@@ -27,9 +27,16 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "cluster {{ $labels.cluster }} is split: one of its nodes knows of only {{ $value }}"
+      # Each node counts for the whole cluster. `exosphere members` has the addresses.
+      - alert: ExosphereMembersMissing
+        expr: max by (job) (exosphere_members_missing) > 0
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "members have gone without a drain ({{ $value }}): start them again, or use `exosphere dismiss`"
       # The kinds that are left out have alerts of their own.
       - alert: ExosphereWarning
-        expr: exosphere_warnings{kind!~"overload|store|license_(ends|grace|not_in_force|excess|refusal|excluded)"} > 0
+        expr: exosphere_warnings{kind!~"missing|overload|store|license_(ends|grace|not_in_force|excess|refusal|excluded)"} > 0
         for: 3m
         labels: { severity: warning }
         annotations:

@@ -65,6 +65,22 @@ tests:
           - exp_labels: { job: exosphere, severity: critical }
             exp_annotations: { summary: "Prometheus has no node to ask: the scrape job `exosphere` has no targets" }
 
+  - name: a member that restarts, and later one that is missing until it is dismissed
+    interval: 1m
+    input_series:
+      - { series: 'exosphere_members_missing{job="exosphere", instance="a"}', values: "1 1 0x2 1x9 0x5" }
+      - { series: 'exosphere_members_missing{job="exosphere", instance="b"}', values: "1 1 0x2 1x9 0x5" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="missing"}', values: "1 1 0x2 1x9 0x5" }
+    alert_rule_test:
+      - { alertname: ExosphereMembersMissing, eval_time: 1m }
+      - alertname: ExosphereMembersMissing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { job: exosphere, severity: warning }
+            exp_annotations: { summary: "members have gone without a drain (1): start them again, or use `exosphere dismiss`" }
+      - { alertname: ExosphereWarning, eval_time: 10m }
+      - { alertname: ExosphereMembersMissing, eval_time: 18m }
+
   - name: a node that is in trouble
     interval: 1m
     input_series:

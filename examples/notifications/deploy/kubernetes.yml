@@ -63,12 +63,12 @@ spec:
   # Then use `{ maxSurge: 0, maxUnavailable: 1 }`: see `docs/licensing.md`.
   strategy: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } }
   # One node at a time. A rollout does not wait for a pod that drains, so this must exceed the grace period.
-  minReadySeconds: 35
+  minReadySeconds: 70
   selector: { matchLabels: { app: notifications } }
   template:
     metadata: { labels: { app: notifications } }
     spec:
-      terminationGracePeriodSeconds: 30 # 5 for `preStop`, 20 for the drain, and a reserve.
+      terminationGracePeriodSeconds: 65 # 5 for `preStop`, 20 for the clients, 25 for their last handlers, and a reserve.
       automountServiceAccountToken: false
       topologySpreadConstraints:
         - maxSkew: 1
