@@ -538,7 +538,9 @@ impl Gate {
             self.limiter.check_request(hub, permit, intent)?;
         }
         let within = if intent == Intent::Member { CALL_GUARD_TIMEOUT } else { GUARD_TIMEOUT };
-        permit.allowed = ChannelGuards::ask(&self.channels, &permit.requester, &topic, within)
+        permit.allowed = self
+            .channel_guards
+            .ask(&self.channels, &permit.requester, &topic, within)
             .await?
             .map(Arc::new);
         if matches!(intent, Intent::Post | Intent::Further(_) | Intent::Subscribe)

@@ -115,9 +115,15 @@ impl Database {
         tokio::join!(self.line.run(), self.connections.keep_spares(tasks));
     }
 
-    /// Returns why this node lacks the database, if it does.
+    /// Returns why this node lacks the database, or is too far from it to serve beside nodes that are not.
     pub(crate) fn why_lacking(&self, now: Instant) -> Option<String> {
-        self.connections.health.why_lacking(now)
+        let health = &self.connections.health;
+        health.why_lacking(now).or_else(|| health.why_distant())
+    }
+
+    /// Waits until the database answers again after a failure.
+    pub(crate) async fn until_reconnected(&self) {
+        self.connections.reconnected.notified().await;
     }
 
     /// Raises the warnings that hold now, and ends the others.
@@ -126,6 +132,8 @@ impl Database {
         let lacking = health.why_lacking(now);
         if let Some(why) = &lacking {
             health.handle_trouble(Trouble::Unreachable, Some(why), now);
+        } else if let Some(why) = health.why_distant() {
+            health.handle_trouble(Trouble::Distant, Some(&why), now);
         }
         let current = health.warning(now);
         for trouble in Trouble::ALL {

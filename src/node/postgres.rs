@@ -37,7 +37,14 @@ impl Node {
             };
             let watching = watch(inner, &database);
             let maintaining = database.maintain(hub.tasks());
-            let all = async { tokio::join!(maintaining, watching, relaying, relay.ring()) };
+            let interrupting = async {
+                loop {
+                    database.until_reconnected().await;
+                    hub.gate().channel_guards.interrupt();
+                }
+            };
+            let all =
+                async { tokio::join!(maintaining, watching, relaying, relay.ring(), interrupting) };
             hub.tasks().until_cancelled(all).await;
         });
     }
@@ -69,6 +76,7 @@ impl Node {
             super::startup::update_grpc_health(self).await;
         }
         if outage.is_lasting() {
+            hub.gate().channel_guards.interrupt();
             for (number, client) in hub.attachments().into_iter().enumerate() {
                 hub.send_away(client, redirect_close(&roster, number));
             }

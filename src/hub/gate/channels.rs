@@ -5,6 +5,7 @@
 use std::{any::Any, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
+use tokio::sync::Notify;
 
 use super::{Access, Denial, Requester, Right, run_guard_within};
 use crate::{hub::ChannelKinds, id::TopicName, proto::Close};
@@ -31,6 +32,7 @@ pub(crate) struct Allowed {
 pub(crate) struct ChannelGuards {
     /// The path at which pages connect, and the guard of its presence.
     pub(crate) online: Option<(TopicName, ChannelGuard)>,
+    interruptions: Notify,
 }
 
 impl ChannelGuards {
@@ -40,6 +42,7 @@ impl ChannelGuards {
     ///
     /// The guard refuses, fails, or hangs.
     pub(crate) async fn ask(
+        &self,
         channels: &ChannelKinds,
         requester: &Requester,
         topic: &TopicName,
@@ -48,8 +51,14 @@ impl ChannelGuards {
         let Some(kind) = channels.of(topic) else { return Ok(None) };
         let params = kind.template.params(topic).unwrap_or_default();
         let access = Access::new(requester.clone(), topic.clone(), params, Right::Read);
-        let answer = Box::pin(decide(&kind.guard, access, within)).await;
+        let answer = Box::pin(self.decide(&kind.guard, access, within)).await;
         answer.map(Some).map_err(|denial| denial.by_guard_of(topic))
+    }
+
+    /// Makes the running guards ask for a retry, because they may wait on a connection that is dead.
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn interrupt(&self) {
+        self.interruptions.notify_waiters();
     }
 
     /// Asks whether a client may see who is connected. Returns `None` unless `topic` has such a guard.
@@ -60,10 +69,19 @@ impl ChannelGuards {
     ) -> Option<impl Future<Output = Result<Allowed, Denial>> + use<'a>> {
         let (_, guard) = self.online.as_ref().filter(|(path, _)| path == topic)?;
         let access = Access::new(requester.clone(), topic.clone(), Vec::new(), Right::Read);
-        Some(decide(guard, access, ONLINE_TIMEOUT))
+        Some(self.decide(guard, access, ONLINE_TIMEOUT))
     }
-}
 
-async fn decide(guard: &ChannelGuard, access: Access, within: Duration) -> Result<Allowed, Denial> {
-    run_guard_within(within, || guard(access)).await?.map_err(Denial::of_error)
+    async fn decide(
+        &self,
+        guard: &ChannelGuard,
+        access: Access,
+        within: Duration,
+    ) -> Result<Allowed, Denial> {
+        tokio::select! {
+            biased;
+            answer = run_guard_within(within, || guard(access)) => answer?.map_err(Denial::of_error),
+            () = self.interruptions.notified() => Err(Denial::interrupted()),
+        }
+    }
 }

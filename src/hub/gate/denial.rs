@@ -170,6 +170,13 @@ impl Denial {
         denial
     }
 
+    /// Creates the refusal of a guard that was stopped, and is worth asking again.
+    pub(super) fn interrupted() -> Self {
+        let mut denial = Self::failed("the node has lost its connections to the database".into());
+        denial.0.failure_kind = FailureKind::Retry;
+        denial
+    }
+
     /// Attributes a panic or a timeout to the sign-in, and logs it.
     pub(super) fn by_sign_in(mut self) -> Self {
         warn_of_failed_sign_in(self.0.fault.as_deref().unwrap_or_default());

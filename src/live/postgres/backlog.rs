@@ -1,6 +1,6 @@
 //! [`Backlog`]: the rows that wait in the outbox, and which of them go next.
 //!
-//! Rechecks go first. Then the topics take turns, each with its rows in their order. A topic that has just got a row
+//! Rechecks go first, the latest before a bulk of earlier ones. Then the topics take turns, each with its rows in their order. A topic that has just got a row
 //! has the next turn. So a bulk delays no other topic, even if it is spread over many.
 
 use std::{
@@ -49,7 +49,7 @@ impl Backlog {
         for header in headers {
             self.rows.insert(header.id, *header);
             let Some(topic) = header.topic else {
-                self.rechecks.push_back(header.id);
+                self.rechecks.push_front(header.id);
                 continue;
             };
             self.topics.entry(topic).or_default().push_back(header.id);
@@ -142,6 +142,15 @@ mod tests {
             assert!(bulk.is_sorted_by_key(|&id| (id % topics, id)));
             assert_eq!(backlog.take(SIZE), [0; 0]);
         }
+    }
+
+    #[test]
+    fn a_recheck_passes_a_bulk_of_earlier_ones_and_no_event_does() {
+        let mut backlog = Backlog::default();
+        backlog.add(&Vec::from_iter((0..5_000).map(|id| header(id, None))));
+        backlog.add(&[header(5_000, Some(1)), header(5_001, None)]);
+        let taken = backlog.take(SIZE);
+        assert!(taken[0] == 5_001 && !taken.contains(&5_000));
     }
 
     #[test]

@@ -40,8 +40,8 @@ impl Database {
         let topic = session.path();
         let mut topics = Topics::from_iter(has_state.then(|| topic.clone()));
         loop {
-            let beginning = timeout(BEGIN_WITHIN, self.begin_in_turn(&record, &topics));
-            let (_turns, begun) = beginning.await.map_err(|_| self.why_not_begun())?;
+            let begun = timeout(BEGIN_WITHIN, self.begin_in_turn(&record, &topics)).await;
+            let (_turns, begun) = begun.map_err(|_| self.why_waiting())?;
             let mut lease = match begun {
                 Err(error) if has_code(&error, IS_REPEAT) => {
                     let first = record.look_up(&self.connections).await?;
@@ -98,7 +98,7 @@ impl Database {
     /// Begins a call's transaction, and locks its topics. While one is held elsewhere, tries again after pauses, in
     /// which the call has no connection.
     async fn begin(&self, record: &CallRecord, topics: &Topics) -> sqlx::Result<Lease> {
-        let mut tries = 0;
+        let (began, mut tries) = (clock::now(), 0);
         loop {
             // A busy topic goes only to calls that wait in the database. But many such waits would fill the pool.
             let patience = (tries > 0).then(|| self.patience.try_acquire());
@@ -109,18 +109,21 @@ impl Database {
                 begun => return begun,
             }
             let names = Vec::from_iter(topics.iter().map(TopicName::as_str)).join(" or ");
-            self.connections.health.handle_trouble(Trouble::Topic, Some(&names), clock::now());
+            self.connections.health.handle_wait(Trouble::Topic, &names, began, clock::now());
             sleep(LOCK_BACKOFF.pause(tries)).await;
             tries += 1;
         }
     }
 
-    fn why_not_begun(&self) -> String {
-        let waited = format!("it has not begun within {BEGIN_WITHIN:?}");
-        match self.connections.health.warning(clock::now()) {
-            Some((trouble, advice)) => format!("{waited}, because {}: {advice}", trouble.texts().0),
-            None => waited,
-        }
+    /// Says why a run has not begun. It may wait for the commit of an earlier run, on any node.
+    fn why_waiting(&self) -> String {
+        let warning = self.connections.health.warning(clock::now());
+        let cause = warning.map_or_else(String::new, |(trouble, advice)| {
+            format!(", because {}: {advice}", trouble.texts().0)
+        });
+        format!(
+            "it has waited {BEGIN_WITHIN:?} for the database{cause}. If it has run before, that run may still commit"
+        )
     }
 
     /// Does what has waited for a call's commit. Ignores errors, because nothing may fail a committed call.

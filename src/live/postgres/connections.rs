@@ -51,7 +51,7 @@ pub(super) struct Connections {
     permits: Arc<Semaphore>,
     /// `None` unless [`keep_spares`](Self::keep_spares) runs.
     spares: Mutex<Option<Vec<Held>>>,
-    reconnected: Notify,
+    pub(super) reconnected: Notify,
     tasks: OnceLock<Tasks>,
 }
 

@@ -16,8 +16,14 @@ use crate::base::clock;
 /// After how long without an answer the node lacks the database. The line asks twice a second.
 const LACKS_AFTER: Duration = Duration::from_secs(2);
 
+/// From which round trip a call holds its topic for seconds, and so delays the users of all nodes.
+const DISTANT_FROM: Duration = Duration::from_millis(500);
+
 /// For how long a trouble may last without a warning. A restart of the database takes less.
 const WARN_AFTER: Duration = Duration::from_secs(5);
+
+/// A shorter wait is no trouble.
+const LONG_WAIT: Duration = Duration::from_secs(1);
 
 /// When a trouble that nobody has met again is over. That is longer than the pause between two tries.
 const OVER_AFTER: Duration = Duration::from_secs(4);
@@ -26,6 +32,7 @@ const OVER_AFTER: Duration = Duration::from_secs(4);
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Trouble {
     Unreachable,
+    Distant,
     Replica,
     Lock,
     Slow,
@@ -35,8 +42,9 @@ pub(super) enum Trouble {
 }
 
 impl Trouble {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::Unreachable,
+        Self::Distant,
         Self::Replica,
         Self::Lock,
         Self::Slow,
@@ -51,6 +59,10 @@ impl Trouble {
             Self::Unreachable => {
                 ("this node cannot use the database", "check the server, and the way to it")
             }
+            Self::Distant => (
+                "the way to the database is slow",
+                "check this node's network, and the load of both machines",
+            ),
             Self::Replica => (
                 "commits wait for a synchronous replica",
                 "start it, or change `synchronous_standby_names`",
@@ -80,6 +92,8 @@ struct State {
     answered_at: Instant,
     /// The line's last error since then.
     error: Option<String>,
+    /// How long the line's last check has taken.
+    round_trip: Duration,
     troubles: BTreeMap<Trouble, Spell>,
 }
 
@@ -92,13 +106,23 @@ struct Spell {
 
 impl Health {
     pub(super) fn new(now: Instant) -> Self {
-        Self(Mutex::new(State { answered_at: now, error: None, troubles: BTreeMap::new() }))
+        Self(Mutex::new(State {
+            answered_at: now,
+            error: None,
+            round_trip: Duration::ZERO,
+            troubles: BTreeMap::new(),
+        }))
     }
 
     pub(super) fn handle_answer(&self, now: Instant) {
         let mut state = self.0.lock();
         state.answered_at = now;
         state.error = None;
+    }
+
+    pub(super) fn handle_check(&self, began: Instant, now: Instant) {
+        self.handle_answer(now);
+        self.0.lock().round_trip = now.saturating_duration_since(began);
     }
 
     pub(super) fn handle_error(&self, error: &sqlx::Error) {
@@ -112,6 +136,13 @@ impl Health {
         state.troubles.insert(trouble, Spell { first, last: now, detail: detail.map(Into::into) });
     }
 
+    /// Counts a wait that began at `since` as `trouble`, once it is long.
+    pub(super) fn handle_wait(&self, trouble: Trouble, detail: &str, since: Instant, now: Instant) {
+        if now >= since + LONG_WAIT {
+            self.handle_trouble(trouble, Some(detail), now);
+        }
+    }
+
     /// Awaits `work`, and counts each second of that wait as `trouble`.
     pub(super) async fn wait<T>(
         &self,
@@ -121,7 +152,7 @@ impl Health {
     ) -> T {
         let mut work = pin!(work);
         loop {
-            match timeout(Duration::from_secs(1), work.as_mut()).await {
+            match timeout(LONG_WAIT, work.as_mut()).await {
                 Ok(output) => return output,
                 Err(_) => self.handle_trouble(trouble, detail, clock::now()),
             }
@@ -138,6 +169,11 @@ impl Health {
             return None;
         }
         Some(self.0.lock().error.clone().unwrap_or_else(|| "it does not answer".to_owned()))
+    }
+
+    pub(super) fn why_distant(&self) -> Option<String> {
+        let round_trip = self.0.lock().round_trip;
+        (round_trip >= DISTANT_FROM).then(|| format!("a round trip takes {round_trip:.1?}"))
     }
 
     pub(super) fn has(&self, trouble: Trouble, now: Instant) -> bool {
@@ -167,6 +203,16 @@ impl Spell {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_short_waits_are_no_trouble() {
+        let start = clock::now();
+        let health = Health::new(start);
+        for since in (0..20).map(|seconds| start + Duration::from_secs(seconds)) {
+            health.handle_wait(Trouble::Topic, "/a", since, since + LONG_WAIT / 2);
+            assert_eq!(health.warning(since), None);
+        }
+    }
 
     #[test]
     fn a_warning_names_the_cause_of_a_lasting_trouble_until_nobody_meets_it() {

@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     connections::Connections,
     schema::IS_CURRENT,
-    sql::{fetch, timed_out, within},
+    sql::{fetch, is_timeout, timed_out, within},
     survey,
 };
 use crate::{api::handler::SqlFault, base::clock};
@@ -103,7 +103,11 @@ impl Line {
             let _ = self.reads.send(Read { sql, patience, reply }).await; // `self` has the receiver.
             replied.await.unwrap_or_else(|_| Err(timed_out("it does not answer")))
         };
-        within(patience + 2 * TRAVEL_TIME, reading).await
+        within(patience + 2 * TRAVEL_TIME, reading).await.map_err(|error| {
+            // A line without a connection knows better why.
+            let why = self.connections.health.why_lacking(clock::now());
+            why.filter(|_| is_timeout(&error)).map_or(error, |why| timed_out(&why))
+        })
     }
 
     pub(super) fn set_schema(&self, is_current: bool) {
@@ -149,9 +153,10 @@ impl Line {
     /// Fails wherever a call could not begin, such as on a standby.
     async fn check(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
         let sql = format!("SELECT {IS_CURRENT}, exosphere._begin('2s')");
+        let began = clock::now();
         let row = fetch(connection, sql).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
         self.set_schema(row.try_get(0)?);
-        self.connections.health.handle_answer(clock::now());
+        self.connections.health.handle_check(began, clock::now());
         Ok(())
     }
 

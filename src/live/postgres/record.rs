@@ -31,8 +31,18 @@ use crate::{
 /// The SQLSTATE with which `_begin_call` says that a call has an outcome.
 pub(super) const IS_REPEAT: &str = "XS001";
 
-/// The SQLSTATE of a statement that follows a failed one.
-const IS_ABORTED: &str = "25P02";
+/// The SQLSTATEs with which a commit fails because of its handler, each with the mistake.
+const MISTAKES: [(&str, &str); 3] = [
+    ("25P02", "it returned `Ok` after a failed statement: return that error, or use a savepoint"),
+    (
+        "25P01",
+        "it has ended its transaction itself: return `Ok` to commit, or an error to roll back",
+    ),
+    ("25006", "it has made its transaction read-only, but a call stores its answer in that"),
+];
+
+/// Statements that fail outside a transaction.
+const CHECK_TRANSACTION: &str = "SAVEPOINT exosphere; RELEASE exosphere";
 
 pub(super) struct CallRecord {
     /// An SQL literal.
@@ -86,15 +96,15 @@ impl CallRecord {
         let committing = async {
             let answer = expression_for(answer.as_ref().and_then(Message::as_text), lease).await?;
             let end = format!("exosphere._end_call({id}, {digest}, {}, {answer})", quote(topic));
-            lease.commit(&format!("{}; SELECT {end} AS answer", roles.restore())).await
+            let restore = roles.restore();
+            lease.commit(&format!("{CHECK_TRANSACTION}; {restore}; SELECT {end} AS answer")).await
         };
         match committing.await {
             Ok(row) => read_answer(&row.ok_or(sqlx::Error::RowNotFound)?),
-            Err(error) if has_code(&error, IS_ABORTED) => Err(
-                "it returned `Ok` after a failed statement: return that error, or use a savepoint"
-                    .into(),
-            ),
-            Err(error) => Err(error.into()),
+            Err(error) => match MISTAKES.iter().find(|(code, _)| has_code(&error, code)) {
+                Some(&(_, mistake)) => Err(mistake.into()),
+                None => Err(error.into()),
+            },
         }
     }
 

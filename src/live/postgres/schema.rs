@@ -49,7 +49,7 @@ pub async fn install(pool: &PgPool) -> Result<(), SchemaError> {
         }
         Ok(transaction.commit().await?)
     };
-    installing.await.map_err(SchemaError)
+    installing.await.map_err(SchemaError::of)
 }
 
 impl Database {
@@ -75,7 +75,7 @@ impl Database {
                 None => Ok(()),
             }
         };
-        checking.await.map_err(SchemaError)
+        checking.await.map_err(SchemaError::of)
     }
 }
 
@@ -123,8 +123,24 @@ enum Problem {
          longer uses it, run `UPDATE exosphere.settings SET cluster = NULL`"
     )]
     OtherCluster(String),
+    #[error(
+        "cannot use the schema `exosphere`: {0}. Connect as its owner, or grant this role `USAGE ON SCHEMA \
+         exosphere` and `ALL ON ALL TABLES IN SCHEMA exosphere`"
+    )]
+    NotPermitted(sqlx::Error),
     #[error("cannot use the schema `exosphere`: {0}")]
     Database(#[from] sqlx::Error),
+}
+
+impl SchemaError {
+    fn of(problem: Problem) -> Self {
+        match problem {
+            Problem::Database(error) if has_code(&error, NOT_PERMITTED) => {
+                Self(Problem::NotPermitted(error))
+            }
+            problem => Self(problem),
+        }
+    }
 }
 
 impl fmt::Display for SchemaError {

@@ -1,4 +1,4 @@
-//! [`Cable`]: a node's way to its database, which can be silent or slow to connect.
+//! [`Cable`]: a node's way to its database, which can be silent or slow.
 
 use std::{
     sync::{
@@ -27,6 +27,7 @@ struct State {
     silent_below: AtomicUsize,
     is_cut: AtomicBool,
     connect_delay_ms: AtomicU64,
+    delay_ms: AtomicU64,
     /// What each connection has sent, with one text for each round trip.
     requests: std::sync::Mutex<Vec<Vec<String>>>,
 }
@@ -70,6 +71,11 @@ impl Cable {
         self.state.connect_delay_ms.store(delay.as_millis().try_into().unwrap(), Relaxed);
     }
 
+    /// Lets everything take this long, in each direction.
+    pub(crate) fn delay(&self, delay: Duration) {
+        self.state.delay_ms.store(delay.as_millis().try_into().unwrap(), Relaxed);
+    }
+
     /// Returns the requests of each connection since the last call.
     pub(crate) fn take_requests(&self) -> Vec<Vec<String>> {
         self.state.requests.lock().unwrap().iter_mut().map(std::mem::take).collect()
@@ -96,6 +102,9 @@ impl State {
                 }
                 read = far.read(&mut response) => (&response[..read.unwrap_or(0)], &mut near),
             };
+            if let delay @ 1.. = self.delay_ms.load(Relaxed) {
+                tokio::time::sleep(Duration::from_millis(delay)).await;
+            }
             if is_silent() {
                 return std::future::pending().await;
             }

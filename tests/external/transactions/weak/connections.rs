@@ -133,6 +133,25 @@ async fn a_mistake_in_sql_fails_at_once_and_a_migration_fails_no_call() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn a_handler_that_spoils_its_transaction_fails_at_once() {
+    async fn run(mut tx: Tx, Data(sql): Data<String>) -> Result<&'static str> {
+        insert(&mut tx, "tea").await?;
+        sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut *tx).await?;
+        Ok("done")
+    }
+    let site = Site::new().await;
+    let node = site.wire(2, list().on("run", run)).await;
+    for (runs, sql) in (1..).zip(["ROLLBACK", "SET TRANSACTION READ ONLY"]) {
+        let call = format!(r#"["run","{sql}"]"#);
+        assert_eq!(post(node.tower.http, "/list/1?user=ana", call.as_bytes()).await.status, 500);
+        assert_eq!(site.count("last_value FROM items_id_seq").await, runs);
+    }
+    assert_eq!(post(node.tower.http, "/list/1?user=ana", br#"["add","tea"]"#).await.status, 200);
+    assert_eq!(site.items().await, ["tea"]);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_relay_follows_its_pool_to_another_primary() {
     let (old, new) = (Site::new().await, Site::new().await);
     let node = old.wire(2, list()).await;

@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use exosphere::client::{Client, ListenError};
+use exosphere::{
+    client::{Client, ListenError},
+    live::{Allow, Channel, Result, Retry, State},
+};
 use rustix::process::Signal;
+use sqlx::PgPool;
 
 use super::{
     cable::Cable,
@@ -12,7 +16,7 @@ use super::{
 };
 use crate::{
     support::{Chat, TIMEOUT, get, meet, now, post, reserved_addr, until, within},
-    transactions::{ADDED, Site, next, until_true},
+    transactions::{ADDED, Site, add, next, until_true},
 };
 
 #[tokio::test]
@@ -53,6 +57,51 @@ async fn a_node_that_alone_lacks_the_database_sends_its_clients_away_in_time() {
     }
     assert_eq!([health(0).await.status, health(1).await.status], [200, 200]);
     assert_eq!(site.items().await, ["tea", "milk"]);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_node_that_alone_has_a_slow_way_to_the_database_is_named_and_not_ready() {
+    let site = Site::new().await;
+    let nodes = [site.wire(4, list()).await, site.wire(4, list()).await];
+    meet(nodes.each_ref().map(|node| &node.tower.node)).await;
+    let health = async |at: usize| get(nodes[at].tower.http, "/healthz").await.status;
+
+    for (slow, statuses) in [(0, [503, 200]), (1, [200, 200])] {
+        nodes[slow].cable.delay(Duration::from_millis(400));
+        honest::names(&nodes[slow].tower.node, "the way to the database is slow").await;
+        assert_eq!([health(0).await, health(1).await], statuses);
+    }
+
+    for node in &nodes {
+        node.cable.delay(Duration::ZERO);
+        honest::calms_down(&node.tower.node).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_guard_on_a_silent_connection_holds_up_no_call_in_time() {
+    async fn member(State(pool): State<PgPool>) -> Result<Allow> {
+        sqlx::query("SELECT 1").execute(&pool).await.map_err(Retry::because)?;
+        Ok(Allow::write())
+    }
+    let with_fault = async |fault: fn(&Cable)| {
+        let site = Site::new().await;
+        let list = || Channel::new(member).on("add", add);
+        let nodes = [site.wire(4, list()).await, site.wire(4, list()).await];
+        meet(nodes.each_ref().map(|node| &node.tower.node)).await;
+        let url = format!("ws://{}/live?user=ana", nodes[0].tower.http);
+        let ana = Client::builder([url]).await.unwrap();
+        let list = ana.subscribe("/list/1").await.unwrap();
+        tokio::time::sleep(Duration::from_secs(11)).await; // The node forgets the guard's answer.
+
+        fault(&nodes[0].cable);
+        let began = now();
+        list.call::<serde_json::Value>("add", "tea").await.unwrap();
+        assert!(began.elapsed() < LONG_WAIT, "{:?}", began.elapsed());
+    };
+    tokio::join!(with_fault(Cable::silence), with_fault(Cable::cut));
 }
 
 /// Starts a process of `site.rs`.
