@@ -29,6 +29,7 @@ mod link;
 pub(crate) mod mesh;
 #[cfg_attr(not(feature = "sim"), allow(unreachable_pub, reason = "only simulations can use it"))]
 pub(crate) mod network;
+mod own_address;
 mod peer_requests;
 pub(crate) mod seeds;
 mod thread;

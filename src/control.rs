@@ -400,7 +400,7 @@ impl Node {
         let tls = control.tls.take().map(|files| self.watch_tls(files));
         let tls = tls.transpose().map_err(ControlError::Tls)?;
         let service =
-            responder(service::router(self, control, &Base::default(), max_connections()));
+            responder(service::router(self, control, &Base::default(), max_connections()), None);
         let connection_limit = self.slots().for_control(max_connections());
         // A limit of 0 streams disables HTTP/2.
         let limits = HttpLimits { streams: 0, ..HttpLimits::default() };

@@ -13,6 +13,7 @@ mod application;
 mod attachment_steps;
 #[cfg(feature = "control")]
 mod awaited;
+mod call_counts;
 mod catching_up;
 mod channel_kind;
 mod channel_news;
@@ -90,6 +91,7 @@ use statistics::Counters;
 
 pub(crate) use self::{
     application::{Application, BareSocketParts},
+    call_counts::{CallTally, CallTotals},
     fan_out::FanOutTarget,
     filters::{Filters, Named},
     gate::{
@@ -97,7 +99,7 @@ pub(crate) use self::{
         GatedMailbox, Granted, GuardedRoute, HeldPage, Intent, REUSED_FOR, RefusedClient,
         Requester, RouteGuards, UserKeys, Visit, counting_topics,
     },
-    joining::JoinStatus,
+    joining::{JoinStatus, Unfit},
     load::{Load, LoadFigures},
     mailbox::{
         AccessNews, BoundHandler, Call, EventReceivers, HandlerCall, HandlerFault, Handlers,
@@ -122,6 +124,10 @@ pub use self::{
 pub use crate::proto::{InvalidPattern, wire::rows::Rows};
 pub(crate) use crate::{message::Refusal, proto::Pattern};
 pub(crate) use attachment_steps::WantedMark;
+#[cfg(feature = "live")]
+pub(crate) use call_counts::CallCounts;
+#[cfg(feature = "control")]
+pub(crate) use call_counts::RECENT_FOR;
 pub(crate) use channel_kind::{ChannelKind, ChannelKinds};
 pub(crate) use channel_news::{send_outcome, send_push_failure};
 pub(crate) use cork::PushCork;
@@ -138,8 +144,6 @@ pub(crate) use gate::{
 pub(crate) use lending::LastLoan;
 pub(crate) use presence::{LISTED, OnlineFeed, Presence, PresenceFeed, PresenceSharing};
 pub use presence::{OnlineChange, PresenceChange};
-#[cfg(feature = "live")]
-pub(crate) use statistics::Histogram;
 #[cfg(feature = "control")]
 pub(crate) use watched_files::FileReport;
 
@@ -148,6 +152,9 @@ const MAX_FOLLOWED: usize = 4_096;
 
 /// How long the thread that talks to peers waits for the lock before it turns to its other tasks.
 const LOCK_WAIT: Duration = Duration::from_millis(1);
+
+/// When a handler of an `App` is cancelled. A page waits 30 s for an answer.
+pub(crate) const HANDLER_TIME_LIMIT: Duration = Duration::from_secs(25);
 
 /// How often a client receives a heartbeat by default. It is below the 30 s after which proxies time out.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(25);
@@ -197,6 +204,8 @@ pub(crate) struct Hub {
     writers: TaskTracker,
     /// The pushes whose handlers run on this node.
     running_pushes: TaskTracker,
+    /// Counts the running handlers of an `App`, which end by themselves.
+    app_runs: TaskTracker,
     #[cfg(feature = "control")]
     awaited: awaited::LastCount,
     /// The thread that writes the store, if there is one.
@@ -317,6 +326,7 @@ impl Hub {
             public_urls: RwLock::default(),
             writers: TaskTracker::new(),
             running_pushes: TaskTracker::new(),
+            app_runs: TaskTracker::new(),
             #[cfg(feature = "control")]
             awaited: awaited::LastCount::default(),
             store_writer: OnceLock::new(),

@@ -62,8 +62,6 @@ mod path;
 #[cfg(feature = "sqlx-0_9")]
 pub(crate) mod postgres;
 #[cfg(feature = "live")]
-mod runs;
-#[cfg(feature = "live")]
 mod sign_in;
 #[cfg(all(feature = "live", feature = "sim"))]
 mod simulated;

@@ -13,6 +13,7 @@ mod jobs;
 mod licensing;
 mod limits;
 mod listen;
+mod members;
 #[cfg(feature = "control")]
 mod metrics;
 mod operations;
@@ -104,6 +105,7 @@ struct Inner {
     /// The address of `EXOSPHERE_HTTP`, until the node listens there.
     env_http_addr: Mutex<Option<SocketAddr>>,
     shown: builder::ShownSettings,
+    member_settings: members::MemberSettings,
     /// When the node was started.
     started_at: Instant,
     /// The tasks that serve clients, which end before the others do.
@@ -148,7 +150,7 @@ impl Node {
         self.inner.hub.id()
     }
 
-    /// Returns the address at which peers reach this node.
+    /// Returns the address at which peers reach this node. If the node has chosen it, it follows the network.
     pub fn addr(&self) -> SocketAddr {
         self.inner.mesh.addr()
     }
@@ -247,7 +249,7 @@ impl Node {
     /// # Readiness
     ///
     /// `/healthz` answers 503 while the node is joining, catching up, draining or stopping. It also does so if the
-    /// node has no licensed seat, too few peers for `Durability::Strict`, or peers that ignore it. Otherwise, losing its peers does
+    /// node has no licensed seat, too few peers for `Durability::Strict` or `keep_min_nodes`, or peers that ignore it. Otherwise, losing its peers does
     /// not make a ready node unready. `OPTIONS /` gets the same answer, even over HTTP/1.0 and without a host.
     ///
     /// A node that uses seeds, DNS, custom discovery or a backplane becomes ready once it has copied a peer's state.

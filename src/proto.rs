@@ -49,6 +49,8 @@ mod time;
 mod tools;
 pub mod wire;
 
+#[cfg(feature = "node")]
+pub(crate) use self::core::MemberFacts;
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
@@ -89,6 +91,7 @@ pub use membership::{
 pub(crate) use membership::{
     catalog::ChannelPart,
     public_urls::{ClientLocation, PublicUrls},
+    records::MissingMember,
 };
 pub use op::Op;
 #[cfg(any(feature = "nats", feature = "redis"))]

@@ -14,7 +14,7 @@ use std::num::NonZeroUsize;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use call::{CallFilter, FailedCallReport, RecentRuns};
+pub(crate) use call::{CallFilter, FailedCallReport, RecentCalls};
 pub use license::{LicenseReport, LicensingReport, PeakReport, RefusedNodeReport, SpareSeatReport};
 pub use message::{
     AccountingReport, DroppedReport, FateReport, MessageDetails, MessageEntry, ReaderReport,
@@ -23,9 +23,9 @@ pub use message::{
 pub(crate) use node::detachment_name;
 pub use node::{
     BridgeReport, BrowserCount, ClusterReport, ConnectionCount, FilterReport, JournalReport,
-    LimitsPatch, LimitsReport, LinkReport, MemberReport, NodeReport, ReasonCount, RelayReport,
-    RouteReport, ServerReport, StatisticsReport, TimesReport, TotalsReport, UsageReport,
-    WarningReport, WebSocketReport,
+    LimitsPatch, LimitsReport, LinkReport, MemberReport, MissingMemberReport, NodeReport,
+    ReasonCount, RelayReport, RouteReport, ServerReport, StatisticsReport, TimesReport,
+    TotalsReport, UsageReport, WarningReport, WebSocketReport,
 };
 pub use refusal::{RefusalCount, RefusalReport};
 pub(crate) use session::end_of;

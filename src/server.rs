@@ -13,6 +13,7 @@ mod failover;
 pub(crate) mod feed;
 #[cfg(feature = "grpc")]
 mod grpc;
+mod health_fallback;
 pub(crate) mod history;
 pub(crate) mod http;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
@@ -42,6 +43,7 @@ pub(crate) use encoding::{framing::Framing, greeting::Greeting};
 pub(crate) use feed::Feed;
 #[cfg(feature = "grpc")]
 pub(crate) use grpc::Grpc;
+pub(crate) use health_fallback::HealthFallback;
 #[cfg(feature = "sim")]
 pub(crate) use http::serve_in_memory;
 pub use http::tls::{TlsError, TlsFiles};

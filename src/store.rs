@@ -6,6 +6,7 @@
 //!   exosphere.store   what this is, and of which cluster
 //!   lock              locked by the process that uses the directory
 //!   licenses          the cluster's licences, if it has any
+//!   licenses.tmp      room for their next version, in case the disk is full by then
 //!   7.checkpoint      all that was known when journal 7 began
 //!   7.journal         what happened then, one record after another
 //!   8.checkpoint      all that was known when journal 8 began
@@ -47,7 +48,8 @@
 //! is in them after a failed sync, and a second sync would report success. The node continues in
 //! memory, and reports that. After a pause it begins new files, with a checkpoint of all that it
 //! knows then. Once that is on the disk, the store works again. Until then, the old files stay. The
-//! files of a failed attempt are removed, so that a full disk does not become fuller.
+//! files of a failed attempt are removed, so that a full disk does not become fuller. On a full disk, the older of the
+//! two checkpoints and its journal make room too.
 
 mod directory;
 mod disk_store;
@@ -67,7 +69,7 @@ use thiserror::Error;
 
 pub(crate) use directory::{Directory, Files};
 pub(crate) use disk_store::DiskStore;
-pub(crate) use reader::{Loaded, recover};
+pub(crate) use reader::{Loaded, recover, writers};
 
 /// A report of what a node found in its directory when it started.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

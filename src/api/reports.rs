@@ -73,25 +73,31 @@ pub(crate) struct HandlerList {
     pub(crate) missing: MissingNodes,
 }
 
-/// The runs of a handler that have ended in the last five minutes.
+/// The calls of a handler that have ended in the last five minutes.
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct HandlerReport {
     /// The pattern of its channel.
     pub(crate) channel: String,
     /// The name of its calls.
     pub(crate) name: String,
-    /// How often it has run. Each retry is a run.
+    /// How many calls have ended.
+    pub(crate) calls: u64,
+    /// How often the handler has run again for them.
+    pub(crate) retries: u64,
+    /// The sum of `calls` and `retries`.
     pub(crate) runs: u64,
-    /// The mean rate of these runs.
+    /// The mean rate of the calls.
     pub(crate) per_second: f64,
-    /// How many of them have refused their call.
+    /// How many of them have ended with a refusal.
     pub(crate) refused: u64,
-    /// How many have returned an error, panicked or timed out.
+    /// How many have ended with an error, a panic or a timeout.
     pub(crate) failed: u64,
-    /// The median duration in microseconds, within 6 %. None without runs.
+    /// The median time from a call's arrival to its answer, in microseconds and within 6 %. None without calls.
     pub(crate) p50_us: Option<u64>,
-    /// The duration that 99 % of the runs have not exceeded.
+    /// The time that 99 % of the calls have not exceeded.
     pub(crate) p99_us: Option<u64>,
+    /// The same for the time outside the handler: behind earlier calls, a rate, a guard or a lock, and between retries.
+    pub(crate) wait_p99_us: Option<u64>,
 }
 
 /// The nodes whose calls a report lacks.
@@ -101,6 +107,8 @@ pub(crate) struct MissingNodes {
     pub(crate) unanswered: Vec<String>,
     /// The ids of the nodes whose version records no calls.
     pub(crate) outdated: Vec<String>,
+    /// The ids of the nodes that are missing, or have lately stopped. Their records have ended with them.
+    pub(crate) gone: Vec<String>,
 }
 
 /// The latest run of a text stream.

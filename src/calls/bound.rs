@@ -221,7 +221,11 @@ impl BoundSession {
             Err(Refusal::new("the session is over").with_code(code::FORBIDDEN).into())
         } else {
             let current = CurrentCall::unstored(self.id(), call.awaits_acknowledgement());
-            current.during(self.run_unstored(call).inspect(|_| self.note_dismissal())).await
+            let conclude = |result: &_| {
+                self.note_dismissal();
+                CurrentCall::with_tally(|tally| tally.conclude(result, now, clock::now()));
+            };
+            current.during(self.run_unstored(call).inspect(conclude)).await
         };
         result.inspect_err(|error| self.record_failure(sent, error))
     }

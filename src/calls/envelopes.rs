@@ -26,7 +26,7 @@ use super::{
 use crate::{
     base::clock,
     hub::{
-        AccessPermit, Call, Denial, Intent, Refusal, RefusalCause, RefusedClient, Right,
+        AccessPermit, Call, Denial, Incident, Intent, Refusal, RefusalCause, RefusedClient, Right,
         send_outcome, send_push_failure,
     },
     id::{Principal, PushKey, TopicName},
@@ -83,6 +83,9 @@ impl BoundSession {
         let (topic, message) = match Envelope::decode(message) {
             Some(Envelope::Request(request)) => {
                 self.withdraw_calls(&request.withdraw);
+                if let Some(topic) = &request.differs {
+                    self.warn_of_other_data(topic);
+                }
                 return Some(self.change_channels(request).await);
             }
             Some(Envelope::Push { topic, message }) => (TopicName::parse(&topic), message),
@@ -163,6 +166,20 @@ impl BoundSession {
             Self::new(self.session.directory(), self.id(), topic, self.session.principal())?;
         let first = channel.route.handler().answer_again(&channel.session, call).await?;
         Some(first.map_err(|error| error.in_channel(topic)))
+    }
+
+    /// Warns of a gap that only this client has seen: the event's first version has died with its node.
+    fn warn_of_other_data(&self, topic: &str) {
+        let hub = self.session.hub();
+        let topic = self.channel_topic(topic).ok().or_else(|| TopicName::parse_any(topic));
+        let Some(topic) = topic else { return };
+        if hub.read(|core| core.replica().is_member(self.id(), &topic)) {
+            let route = self.refused_client_in(&topic).route;
+            let handler =
+                format!("a handler that emits to {}", route.as_deref().unwrap_or("a topic"));
+            let name = if topic.is_private() { "that of a session" } else { topic.as_str() };
+            hub.warnings().note(Incident::SecondRun, handler, format_args!("the topic is {name}"));
+        }
     }
 
     fn withdraw_calls(&self, keys: &[String]) {

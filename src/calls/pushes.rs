@@ -13,9 +13,9 @@ use super::{
 use crate::{
     api::handler::Retries,
     base::{clock, logging::debug, without_data},
-    hub::{Call, CurrentCall, Denial, PushScope, RefusalCause},
+    hub::{Call, CallTally, CurrentCall, Denial, PushScope, RefusalCause},
     id::{PushKey, SessionId},
-    message::Message,
+    message::{Message, Refusal, refusal::code},
     proto::{CallError, Core, HandlerRun, PushFacts, PushQueue, wire::channels::Envelope},
 };
 
@@ -25,11 +25,16 @@ pub(super) struct StartedPush {
     queue: PushQueue,
     message: Message,
     facts: PushFacts,
+    arrived_at: Instant,
+    /// When this node has begun it.
     at: Instant,
+    /// True if it must be dropped, because a store has brought it that may be outdated.
+    is_stale: bool,
     /// True if access is remembered, and the client is connected here as a writer of the push's channel.
     may_skip_gate: bool,
     deadline: Option<Deadline>,
     pub(super) retries: Retries,
+    tally: CallTally,
 }
 
 impl StartedPush {
@@ -45,6 +50,7 @@ impl StartedPush {
 }
 
 /// The result of trying to begin a session's next push.
+#[expect(clippy::large_enum_variant, reason = "it is never kept, and a box would cost each call")]
 enum NextPush {
     Started(StartedPush),
     /// The session's pushes have just begun to wait for another node.
@@ -105,7 +111,9 @@ impl BoundSession {
             let is_newly_held = !was_held && core.has_held_push(id);
             return if is_newly_held { NextPush::WaitsForOtherNode } else { NextPush::Nothing };
         };
-        let facts = core.replica().open_push(id, &key).map(|push| push.facts).unwrap_or_default();
+        let open = core.replica().open_push(id, &key);
+        let facts = open.map(|push| push.facts).unwrap_or_default();
+        let arrived_at = open.and_then(|push| push.arrived_at).unwrap_or(now);
         let may_skip_gate = self.session.hub().gate().caches_permits()
             && Envelope::topic_of(&message)
                 .or_else(|| self.own_path_as_channel())
@@ -114,14 +122,17 @@ impl BoundSession {
         let retries = if is_for_app { Retries::of_channel(id) } else { Retries::default() };
         let may_skip_gate = may_skip_gate && !core.is_call_withdrawn(id, &key, now);
         NextPush::Started(StartedPush {
+            is_stale: core.is_call_stale(id, &key, now),
             key,
             queue,
             message,
             facts,
+            arrived_at,
             at: now,
             may_skip_gate,
             deadline: None,
             retries,
+            tally: CallTally::default(),
         })
     }
 
@@ -162,7 +173,7 @@ impl BoundSession {
             };
             // If the other nodes took this node for dead during the pause, one of them has handled the push.
             if !self.try_wait_before_retry(&result, pause).await
-                || !hub.read(|core| core.replica().is_open_push(id, key))
+                || hub.read(|core| !core.replica().is_open_push(id, key) || core.is_below_minimum())
                 || self.has_left_unfit_node()
             {
                 break;
@@ -205,7 +216,9 @@ impl BoundSession {
         push: &mut StartedPush,
     ) -> Option<(Result<(), CallError>, Option<Duration>)> {
         let message = &push.message;
-        let mut result = if let Some((permission, pushed)) = self.cached_permission(push) {
+        let mut result = if push.is_stale {
+            Err(self.drop_stale_push(message))
+        } else if let Some((permission, pushed)) = self.cached_permission(push) {
             permission.channel.handle_channel_call(self, Call::Message(pushed)).await
         } else if Envelope::is_one(message) {
             Box::pin(self.handle_envelope(message, Some(push))).await?
@@ -216,9 +229,12 @@ impl BoundSession {
             self.call_handler(Call::Message(message.clone())).await
         };
         self.note_dismissal();
-        let pause = push.retries.pause_after(&result, clock::now());
+        let now = clock::now();
+        push.tally.merge(CurrentCall::with_tally(std::mem::take).unwrap_or_default());
+        let pause = push.retries.pause_after(&result, now);
         if pause.is_none() {
             result = push.retries.conclude(result);
+            push.tally.conclude(&result, push.arrived_at, now);
             if let Err(error) = &result {
                 self.record_failure(Sent::Message(message.clone()), error);
             }
@@ -228,6 +244,18 @@ impl BoundSession {
             }
         }
         Some((result, pause))
+    }
+
+    /// Records that no handler gets a push from an old store, and returns the error for its client.
+    #[cold]
+    fn drop_stale_push(&self, message: &Message) -> CallError {
+        const WHY: &str =
+            "the cluster has restarted without the nodes that know whether this call has run";
+        let denial = Denial::new(RefusalCause::Handler, WHY);
+        let hub = self.session.hub();
+        let is_connected = hub.read(|core| core.attachment_of(self.id()).is_some());
+        hub.gate().refusals().record_dropped_push(&self.sender_of(message), &denial, is_connected);
+        Refusal::own(code::INTERNAL, WHY).into()
     }
 
     /// Returns the valid cached permission for a push's channel, and the message without its envelope. Returns `None`

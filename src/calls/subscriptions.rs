@@ -214,7 +214,7 @@ impl BoundSession {
     }
 
     /// Returns the topic that a client means by a channel's name.
-    fn channel_topic(&self, name: &str) -> Result<TopicName, JoinRefusal> {
+    pub(super) fn channel_topic(&self, name: &str) -> Result<TopicName, JoinRefusal> {
         if name == OWN_USER {
             let anonymous = || {
                 let why =

@@ -7,7 +7,7 @@ use crate::{
     base::clock,
     hub::{AnswerSlot, Call},
     message::Message,
-    proto::CallError,
+    proto::{CallError, Core},
 };
 
 impl BoundSession {
@@ -36,8 +36,10 @@ impl BoundSession {
                     self.route_to_channel(self.session.path(), call, push).await.unwrap_or(Ok(()))
                 }
             };
+            let has_minimum = || !self.session.hub().read(Core::is_below_minimum);
             match retries.pause_after(&result, clock::now()) {
-                Some(pause) if self.try_wait_before_retry(&result, pause).await => {}
+                Some(pause)
+                    if self.try_wait_before_retry(&result, pause).await && has_minimum() => {}
                 _ => return retries.conclude(result),
             }
         }

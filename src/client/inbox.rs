@@ -67,6 +67,8 @@ pub(super) struct ReceiveQueue {
     pub(super) seen: DuplicateFilter,
     /// The shared states, which get the changes and gaps of their topics.
     pub(super) followers: Vec<(String, mpsc::Sender<Event>)>,
+    /// The topic in which an event has come twice with different data, until the node is told.
+    pub(super) differing_topic: Option<TopicName>,
     /// True if the application wants no messages.
     is_push_only: bool,
 }
@@ -220,6 +222,7 @@ impl ReceiveQueue {
             self.queue(received, Arrival::Live);
         } else if !is_same {
             let topic = received.topic;
+            self.differing_topic = Some(topic.clone());
             self.handle_event(Event::Gap { topic, from: String::new(), to: String::new() });
         }
     }

@@ -33,7 +33,11 @@ use crate::{
     proto::{
         Level,
         dice::Dice,
-        wire::{MAX_MESSAGE_BYTES, channels::Envelope, postman::FromClient},
+        wire::{
+            MAX_MESSAGE_BYTES,
+            channels::{Envelope, Request},
+            postman::FromClient,
+        },
     },
 };
 
@@ -106,6 +110,8 @@ pub(super) struct ClientQuestions {
     unreplicated: Vec<UnacknowledgedQuestion>,
     backlog: Backlog<UnacknowledgedQuestion>,
     withdrawals: Withdrawals,
+    /// The last report of a gap that only this client has seen.
+    last_report: Option<PushKey>,
     answered: VecDeque<(PushKey, Answer)>,
     /// The questions to the client that its application has not received, by their ids.
     incoming: VecDeque<(String, Message)>,
@@ -189,6 +195,14 @@ impl ClientQuestions {
         let key = self.open_next();
         self.queue_unordered(key.clone(), message);
         key
+    }
+
+    /// Lets the node warn that two runs of a handler have sent this client different data. One report is open at a time.
+    pub(super) fn report_other_data(&mut self, topic: &str) {
+        if self.last_report.as_ref().is_none_or(|key| !self.is_open(key)) {
+            let request = Request { differs: Some(topic.to_owned()), ..Request::default() };
+            self.last_report = Some(self.ask(Envelope::Request(request).encode()));
+        }
     }
 
     /// Queues a question to the handler, between the push with this serial and the next one.

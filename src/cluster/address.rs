@@ -32,7 +32,8 @@ impl Address {
     ///
     /// A node that listens on all addresses and advertises nothing takes the only one that other machines
     /// can reach. If there are several, it takes the one from which it would send to a seed, else to the
-    /// multicast group, else the first. Returns `None` if peers cannot dial any.
+    /// multicast group, else the first. Without any, it takes the loopback until its network comes. Returns `None` if
+    /// peers cannot dial `advertised`.
     pub(super) async fn find(
         bound: IpAddr,
         advertised: Option<SocketAddr>,
@@ -53,7 +54,8 @@ impl Address {
                         Some(ip) => ip,
                         // Any port will do: only the route to the group matters.
                         None => source(bound, SocketAddr::new(GROUP.into(), 1))
-                            .or_else(|| reachable.first().copied())?,
+                            .or_else(|| reachable.first().copied())
+                            .unwrap_or_else(|| Ipv4Addr::LOCALHOST.into()),
                     },
                 };
                 Some(Self { ip: Some(ip), port: None })
@@ -93,7 +95,7 @@ async fn source_ip_for_seeds(resolver: Resolver, bound: IpAddr, seeds: &[Seed]) 
 }
 
 /// Returns the address from which a socket bound to all addresses would send to `to`. Sends nothing.
-fn source(bound: IpAddr, to: SocketAddr) -> Option<IpAddr> {
+pub(super) fn source(bound: IpAddr, to: SocketAddr) -> Option<IpAddr> {
     if bound.is_ipv4() && to.is_ipv6() {
         return None;
     }
@@ -234,14 +236,12 @@ mod tests {
     async fn the_bound_address_is_advertised_unless_it_is_unspecified() {
         let bound = addr("127.0.0.1:5701");
         assert_eq!(Address::find(bound.ip(), None, &[]).await.unwrap().of(bound), bound);
-        // A machine may have no address except loopback. Then there is none to advertise.
         for any in [ANY, Ipv6Addr::UNSPECIFIED.into()] {
             let seeds = ["127.0.0.1".parse().unwrap()];
-            if let Some(found) = Address::find(any, None, &seeds).await {
-                let found = found.of(SocketAddr::new(any, 5701));
-                assert!(!found.ip().is_unspecified() && !found.ip().is_loopback(), "{found}");
-                assert_eq!(found.port(), 5701);
-            }
+            let found = Address::find(any, None, &seeds).await.unwrap();
+            let found = found.of(SocketAddr::new(any, 5701));
+            assert_eq!(found.ip().is_loopback(), reachable(any.is_ipv4()).is_empty(), "{found}");
+            assert!(is_dialable(found) && found.port() == 5701, "{found}");
         }
     }
 

@@ -45,7 +45,7 @@ pub(super) fn start(
         tap.start(node, keys.to_vec(), discovery.clone());
     }
     for on in interfaces {
-        task::start(node, discovery.addr, keys.to_vec(), on, discovery.clone());
+        task::start(node, keys.to_vec(), on, discovery.clone());
     }
 }
 

@@ -5,7 +5,7 @@ use std::{error::Error, fmt, net::SocketAddr, panic::AssertUnwindSafe, pin::Pin,
 use futures_util::FutureExt;
 use tokio::sync::{mpsc, watch};
 
-use super::{address::Interfaces, network::Network};
+use super::{address::Interfaces, network::Network, own_address::OwnAddress};
 use crate::{
     base::{Tasks, message_of},
     hub::{JoinStatus, Warnings},
@@ -43,7 +43,7 @@ impl Discovery {
     /// Finds nodes on this network, by beacons to the multicast group 239.192.57.1, UDP port 54570, from
     /// every IPv4 interface that is up except loopback. No router forwards them (their TTL is 1).
     ///
-    /// The node checks every 30 seconds which interfaces there are. Beacons are encrypted, so this needs a
+    /// The node checks every five seconds which interfaces there are. Beacons are encrypted, so this needs a
     /// secret that all nodes are given, and an address that others can reach. Most clouds drop multicast.
     pub fn multicast() -> Self {
         Self(Method::Multicast(Interfaces::All))
@@ -178,14 +178,18 @@ pub(crate) struct DiscoveryHandle {
     pub(super) members: watch::Receiver<SmallMap<NodeId, SocketAddr>>,
     pub(super) warnings: Warnings,
     pub(super) join_status: Arc<JoinStatus>,
-    /// The address at which peers reach this node.
-    pub(super) addr: SocketAddr,
+    pub(super) own_address: Arc<OwnAddress>,
     pub(super) tasks: Tasks,
     /// The simulated network that replaces the system's, if there is one.
     pub(super) network: Option<Arc<dyn Network>>,
 }
 
 impl DiscoveryHandle {
+    /// Returns the address at which peers reach this node.
+    pub(super) fn addr(&self) -> SocketAddr {
+        self.own_address.current()
+    }
+
     /// Reports a possible peer at `addr`. If the channel is full, the report is dropped and repeated later.
     pub(super) fn report_address(&self, addr: SocketAddr) {
         let _ =
@@ -211,16 +215,19 @@ impl DiscoveryHandle {
         let members = watch::Sender::default();
         let tasks = Tasks::default();
         let members_seen = members.subscribe();
-        let (join_status, addr) = (Arc::default(), ([127, 0, 0, 1], 0).into());
         let discovery = Self {
             discoveries,
             members: members_seen,
             warnings: Warnings::default(),
-            join_status,
-            addr,
+            join_status: Arc::default(),
+            own_address: Arc::new(OwnAddress::new(([127, 0, 0, 1], 0).into(), None)),
             tasks,
             network: None,
         };
         (discovery, heard, members)
+    }
+
+    pub(super) fn at(self, addr: SocketAddr) -> Self {
+        Self { own_address: Arc::new(OwnAddress::new(addr, None)), ..self }
     }
 }

@@ -43,6 +43,7 @@ use self::{
     precheck::{GENERATION, Member, Precheck},
     roster::{KnownMembers, MemberTable},
 };
+use super::own_address::Move;
 use crate::{
     base::{Tasks, clock},
     id::NodeId,
@@ -57,15 +58,39 @@ pub(crate) use precheck::{MAX_MESSAGE_BYTES, Refusal};
 /// It has no socket. The messages that it sends leave through a channel, each with the address that a member
 /// advertises. The messages that arrive are passed to [`handle`](Self::handle).
 pub(crate) struct Gossip {
-    own: Member,
-    chitchat: Arc<ChitchatHandle>,
-    incoming: mpsc::Sender<Incoming>,
+    cluster: String,
+    outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
+    instance: watch::Sender<Arc<Instance>>,
+    /// What this node announces, for a further instance.
+    entries: Mutex<BTreeMap<String, String>>,
     link_timeouts: mpsc::Sender<NodeId>,
-    precheck: Precheck,
     known_members: Arc<Mutex<KnownMembers>>,
     activity: Arc<Activity>,
     members: watch::Receiver<SmallMap<NodeId, SocketAddr>>,
     announcements: watch::Receiver<Announcements>,
+}
+
+/// A running chitchat. It cannot change its address, so a node that takes another name starts a further one.
+struct Instance {
+    own: Member,
+    chitchat: ChitchatHandle,
+    incoming: mpsc::Sender<Incoming>,
+    precheck: Precheck,
+}
+
+impl Instance {
+    async fn start(
+        own: Member,
+        cluster: &str,
+        outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
+        activity: Arc<Activity>,
+    ) -> Arc<Self> {
+        let (incoming, arriving) = mpsc::channel(MAX_WAITING);
+        let carrier = GossipTransport::new(arriving, outgoing, activity);
+        let started = spawn_chitchat(config(own, cluster), Vec::new(), &carrier).await;
+        let chitchat = started.expect("a carrier always opens, and there are no seeds to resolve");
+        Arc::new(Self { own, chitchat, incoming, precheck: Precheck::new(own, cluster.to_owned()) })
+    }
 }
 
 impl Gossip {
@@ -83,45 +108,56 @@ impl Gossip {
         tasks: &Tasks,
     ) -> Self {
         let own = (node, addr);
-        let (incoming, arriving) = mpsc::channel(MAX_WAITING);
         let activity = Arc::<Activity>::default();
-        let carrier = GossipTransport::new(arriving, outgoing, activity.clone());
-        let entries = announcement.entries().into_iter();
-        let entries = entries.map(|(key, value)| (key.to_owned(), value)).collect();
-        let started = spawn_chitchat(config(own, cluster), entries, &carrier).await;
-        let chitchat = started.expect("a carrier always opens, and there are no seeds to resolve");
-        let chitchat = Arc::new(chitchat);
+        let instance = Instance::start(own, cluster, outgoing.clone(), activity.clone()).await;
+        let (instance, instances) = watch::channel(instance);
         let (shown, members) = watch::channel(SmallMap::from([own]));
         let (announcements_sender, announcements) = watch::channel(Announcements::default());
         let known_members = Arc::<Mutex<KnownMembers>>::default();
         let (link_timeouts, timed_out_peers) = mpsc::channel(MAX_WAITING);
         let watcher = Watcher {
-            own,
-            chitchat: chitchat.clone(),
+            instances,
             known_members: known_members.clone(),
             timed_out_peers,
             shown,
             announcements: announcements_sender,
         };
-        let span = debug_span!("gossip", node = %node.short());
-        tasks.spawn_essential("gossip", span, watcher.run(activity.clone(), tasks.clone()));
-        let precheck = Precheck::new(own, cluster.to_owned());
-        Self {
-            own,
-            chitchat,
-            incoming,
+        let gossip = Self {
+            cluster: cluster.to_owned(),
+            outgoing,
+            instance,
+            entries: Mutex::default(),
             link_timeouts,
-            precheck,
             known_members,
-            activity,
+            activity: activity.clone(),
             members,
             announcements,
+        };
+        gossip.announce(announcement).await;
+        let span = debug_span!("gossip", node = %node.short());
+        tasks.spawn_essential("gossip", span, watcher.run(activity, tasks.clone()));
+        gossip
+    }
+
+    /// Lets the members know this node's new address.
+    pub(super) async fn handle_move(&self, moved: Move) {
+        match moved {
+            Move::Moved(addr) => {
+                self.set_entries(&[(Announcement::MOVED_TO, addr.to_string())]).await;
+            }
+            Move::Renamed(addr) => {
+                let own = (self.instance().own.0, addr);
+                let outgoing = self.outgoing.clone();
+                let started = Instance::start(own, &self.cluster, outgoing, self.activity.clone());
+                self.instance.send_replace(started.await);
+                self.set_entries(&[]).await;
+            }
         }
     }
 
     /// Stops sending and receiving.
     pub(crate) fn abort(&self) {
-        self.chitchat.abort();
+        self.instance().chitchat.abort();
     }
 
     /// Returns the gossip traffic counters.
@@ -131,9 +167,10 @@ impl Gossip {
 
     /// Begins to exchange messages with the member at `addr`, since there is a link to it now.
     pub(crate) fn meet(&self, addr: SocketAddr) {
-        if addr != self.own.1 {
+        let instance = self.instance();
+        if addr != instance.own.1 {
             // The call fails only if gossip has already stopped.
-            let _ = self.chitchat.gossip(addr);
+            let _ = instance.chitchat.gossip(addr);
         }
     }
 
@@ -160,11 +197,12 @@ impl Gossip {
         traffic.received_bytes += bytes.len() as u64;
         drop(traffic);
         // A message is passed to chitchat, the gossip library, only if it is valid and names no excess members.
-        let named = self.precheck.check((from, from_addr), &bytes)?;
+        let instance = self.instance();
+        let named = instance.precheck.check((from, from_addr), &bytes)?;
         let message =
             ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| Refusal::Malformed)?;
         self.known_members.lock().admit(named)?;
-        self.incoming.try_send((from_addr, message)).map_err(|_| Refusal::Busy)
+        instance.incoming.try_send((from_addr, message)).map_err(|_| Refusal::Busy)
     }
 
     /// Returns the live members, including this node, with the addresses that they advertise.
@@ -202,12 +240,13 @@ impl Gossip {
     /// Once the future was polled, the others learn of it in time, even if it is dropped.
     pub(crate) async fn leave(&self) {
         let mut peers: SmallSet<_> = self.members.borrow().values().copied().collect();
-        peers.remove(&self.own.1);
+        let instance = self.instance();
+        peers.remove(&instance.own.1);
         let state = |chitchat: &mut chitchat::Chitchat| {
             chitchat.self_node_state().set(LEFT, "1");
             self.activity.unnotified_peers.send_replace(peers.clone());
         };
-        self.chitchat.with_chitchat(state).await;
+        instance.chitchat.with_chitchat(state).await;
         // Contact every peer: regular rounds would reach only some before the timeout.
         for addr in &peers {
             self.meet(*addr);
@@ -225,13 +264,20 @@ impl Gossip {
 
     /// Sets entries of this node's own gossip state.
     async fn set_entries(&self, entries: &[(&str, String)]) {
+        let changes = entries.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));
+        self.entries.lock().extend(changes);
         let state = |chitchat: &mut chitchat::Chitchat| {
             let own = chitchat.self_node_state();
-            for (key, value) in entries {
-                own.set(*key, value.as_str());
+            // An entry that keeps its value keeps its version.
+            for (key, value) in &*self.entries.lock() {
+                own.set(key, value);
             }
         };
-        self.chitchat.with_chitchat(state).await;
+        self.instance().chitchat.with_chitchat(state).await;
+    }
+
+    fn instance(&self) -> Arc<Instance> {
+        Arc::clone(&self.instance.borrow())
     }
 }
 
@@ -252,8 +298,7 @@ pub(crate) struct Announcements {
 
 /// The task that publishes what chitchat believes about the members.
 struct Watcher {
-    own: Member,
-    chitchat: Arc<ChitchatHandle>,
+    instances: watch::Receiver<Arc<Instance>>,
     known_members: Arc<Mutex<KnownMembers>>,
     /// The members whose last link has timed out.
     timed_out_peers: mpsc::Receiver<NodeId>,
@@ -262,20 +307,34 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Publishes the live members and their announcements until the node ends. Then shuts down chitchat, the gossip
-    /// library. Fails the node if chitchat ends first.
+    /// Follows each instance of chitchat, the gossip library, and then shuts it down.
+    async fn run(mut self, activity: Arc<Activity>, tasks: Tasks) {
+        while !tasks.is_cancelled() && tasks.failure().is_none() {
+            let instance = Arc::clone(&self.instances.borrow_and_update());
+            self.follow(&instance, &activity, &tasks).await;
+            let ended = instance.chitchat.termination_watcher();
+            if instance.chitchat.initiate_shutdown().is_ok() {
+                let _ = ended.await;
+            }
+        }
+    }
+
+    /// Publishes the live members and their announcements, until the node ends or has another instance. Fails the node
+    /// if chitchat ends first.
     ///
     /// After each `REFRESH_INTERVAL`, also updates the set of known members, and the addresses whose nodes have left.
-    async fn run(mut self, activity: Arc<Activity>, tasks: Tasks) {
-        let mut roster = MemberTable::new(self.own, LONGEST_GAP, clock::now());
+    async fn follow(&mut self, instance: &Instance, activity: &Activity, tasks: &Tasks) {
+        let Instance { own, chitchat, .. } = instance;
+        let mut roster = MemberTable::new(*own, LONGEST_GAP, clock::now());
         let mut refresh_at = clock::now();
-        let mut live = self.chitchat.chitchat().lock().await.live_nodes_watcher();
-        let mut ended = std::pin::pin!(self.chitchat.termination_watcher());
+        let mut live = chitchat.chitchat().lock().await.live_nodes_watcher();
+        let mut ended = std::pin::pin!(chitchat.termination_watcher());
         loop {
             let pause = if roster.shown().len() > 1 { LONGEST_GAP / 2 } else { REFRESH_INTERVAL };
             tokio::select! {
                 biased;
-                () = tasks.cancelled() => break,
+                () = tasks.cancelled() => return,
+                Ok(()) = self.instances.changed() => return,
                 ended = &mut ended => {
                     // The node would no longer notice the death of a member.
                     tasks.fail("gossip", format!("chitchat has ended: {ended:?}"));
@@ -285,7 +344,7 @@ impl Watcher {
                     let (alive, mut announcements) = read_live(&live.borrow_and_update());
                     announcements.vacated.clone_from(&self.announcements.borrow().vacated);
                     announcements.with_urls =
-                        read_with_urls(self.chitchat.chitchat().lock().await.node_states());
+                        read_with_urls(chitchat.chitchat().lock().await.node_states());
                     roster.handle_alive(alive, announcements.left.clone(), clock::now());
                     send_if_changed(&self.announcements, &announcements);
                 }
@@ -296,12 +355,12 @@ impl Watcher {
                 // roster and `known_members` up to date.
                 () = tokio::time::sleep(pause) => {}
             }
-            let heartbeats = read_heartbeats(&*self.chitchat.chitchat().lock().await);
+            let heartbeats = read_heartbeats(&*chitchat.chitchat().lock().await);
             roster.handle_heartbeats(&heartbeats, clock::now());
             send_if_changed(&self.shown, roster.shown());
             if clock::now() >= refresh_at {
                 refresh_at = clock::now() + REFRESH_INTERVAL;
-                let chitchat = self.chitchat.chitchat().lock_owned().await;
+                let chitchat = chitchat.chitchat().lock_owned().await;
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
                 self.known_members.lock().refresh(members);
                 let vacated = read_vacated(chitchat.node_states());
@@ -310,9 +369,6 @@ impl Watcher {
                     Announcements { vacated, with_urls, ..self.announcements.borrow().clone() };
                 send_if_changed(&self.announcements, &announcements);
             }
-        }
-        if self.chitchat.initiate_shutdown().is_ok() {
-            let _ = ended.await;
         }
     }
 }

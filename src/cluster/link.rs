@@ -14,7 +14,7 @@ use tokio::{
     sync::{oneshot, watch},
     task::JoinSet,
 };
-use tracing::{debug, instrument::WithSubscriber};
+use tracing::{debug, info, instrument::WithSubscriber};
 
 use super::{
     credentials::identity::{ChannelBinding, NodeKey, PeerIdentityError, check_peer, verify_node},
@@ -24,6 +24,7 @@ use super::{
     lanes,
     lanes::{Frames, LinkError},
     license_enforcer::LicenseEnforcer,
+    own_address::{Move, OwnAddress},
     peer_requests::{PeerRequests, read_to_end},
 };
 use crate::{
@@ -56,6 +57,9 @@ const NO_IDENTITY: u32 = 0x22;
 /// The code with which a connection is closed if the peer exceeds the licensed node limit.
 pub(super) const ONE_TOO_MANY: u32 = 0x25;
 
+/// The code with which a node closes a connection if it has taken another name since its greeting.
+const RENAMED: u32 = 0x27;
+
 /// This node's end of all its links, which the tasks of the mesh share.
 pub(super) struct LocalNode {
     pub(super) hub: Arc<Hub>,
@@ -68,7 +72,9 @@ pub(super) struct LocalNode {
     pub(super) endpoint_settings: Mutex<EndpointSettings>,
     pub(super) cluster: String,
     pub(super) key: NodeKey,
-    pub(super) addr: SocketAddr,
+    pub(super) address: Arc<OwnAddress>,
+    /// Locked while gossip learns of a new address, so that no peer is greeted meanwhile.
+    pub(super) moving: tokio::sync::Mutex<()>,
     pub(super) protocol: ProtocolRange,
     pub(super) gossip: Gossip,
     pub(super) peer_requests: PeerRequests,
@@ -77,6 +83,18 @@ pub(super) struct LocalNode {
 }
 
 impl LocalNode {
+    /// Returns the name with which this node greets the node at `peer`. First moves to another address, if that is due.
+    async fn name_for(&self, peer: SocketAddr) -> SocketAddr {
+        let _moving = self.moving.lock().await;
+        if let Some(moved @ (Move::Renamed(addr) | Move::Moved(addr))) =
+            self.address.handle_peer(peer)
+        {
+            info!("the network has changed: peers now reach this node at {addr}");
+            self.gossip.handle_move(moved).await;
+        }
+        self.address.name()
+    }
+
     /// Records an exclusion if the peer at `addr` has closed the connection because this node exceeds the node limit.
     pub(super) fn note_exclusion(&self, connection: &Connection, addr: SocketAddr) {
         if let Some(enforcer) =
@@ -110,8 +128,9 @@ pub(super) async fn greet(
     })?;
     // Each end proves its node id by signing a value that only this TLS session yields.
     let proof = local.key.prove(&ChannelBinding::of(&connection, dialed));
+    let name = local.name_for(connection.remote_address()).await;
     let have = local.hub.with_core_yielding(|core, _| core.replica().applied().clone()).await;
-    let own = Hello::new(&local.cluster, local.key.id(), local.addr, have, proof);
+    let own = Hello::new(&local.cluster, local.key.id(), name, have, proof);
     let own = own.speaking(local.protocol);
     let greeting = tokio::time::timeout(HELLO_TIMEOUT, exchange(&connection, &own)).await;
     let greeting = greeting.map_or(Err(GreetError::Silent), |said| Ok(said?));
@@ -125,6 +144,10 @@ pub(super) async fn greet(
     if let Err(refusal) = own.meet(&hello, proven) {
         connection.close(refusal.code().into(), refusal.to_string().as_bytes());
         return Err(refusal.into());
+    }
+    if !local.address.try_fix_name(name) {
+        connection.close(RENAMED.into(), b"renamed");
+        return Err(GreetError::Renamed);
     }
     Ok(GreetedConnection { connection, hello, dialed, control_out, control_in })
 }
@@ -321,6 +344,8 @@ pub(super) enum GreetError {
     Link(#[from] LinkError),
     #[error(transparent)]
     Refused(#[from] Refusal),
+    #[error("this node has taken another address meanwhile")]
+    Renamed,
     #[error("the peer sent no greeting in time")]
     Silent,
 }
@@ -343,6 +368,7 @@ impl GreetError {
             Self::Identity(_) | Self::Silent => true,
             Self::Link(error) => matches!(error, LinkError::Wire(_) | LinkError::NoHello),
             Self::Refused(refusal) => *refusal != Refusal::Oneself,
+            Self::Renamed => false,
         }
     }
 }

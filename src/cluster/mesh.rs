@@ -53,6 +53,7 @@ use super::{
     link,
     link::{FAILED, LEFT, LocalNode},
     network::{Network, OwnSocket},
+    own_address::OwnAddress,
     peer_requests::PeerRequests,
     seeds,
     seeds::{FIRST_PORT, InvalidSeed, Seed, Source},
@@ -99,6 +100,8 @@ pub(crate) struct MeshConfig {
     /// True if the seeds alone replace the beacons of a node on loopback.
     pub(crate) seeds_only: bool,
     pub(crate) min_nodes: usize,
+    pub(crate) keeps_min_nodes: bool,
+    pub(crate) forget_lost_after: Option<Duration>,
     pub(crate) security: Security,
     pub(crate) announcement: Announcement,
     pub(crate) licensing: LicenseSettings,
@@ -111,6 +114,21 @@ impl MeshConfig {
     /// Returns the defaults for a node of `cluster`.
     pub(crate) fn new(cluster: String) -> Self {
         Self { cluster, ..Self::default() }
+    }
+
+    /// Returns whether the node looks for peers only on its own machine.
+    pub(crate) fn is_local(&self) -> bool {
+        let is_loopback = |Discovery(method): &Discovery| matches!(method, Method::Loopback);
+        self.seeds.is_empty()
+            && self.backplane.is_none()
+            && self.discoveries.iter().all(is_loopback)
+            && self.bind.is_none_or(|addr| addr.ip().is_loopback())
+    }
+
+    /// Returns the unspecified address that the node is bound to, if it chooses the one that it advertises.
+    fn automatic_address(&self) -> Option<IpAddr> {
+        let is_chosen = self.advertise.is_none() && self.network.is_none();
+        self.bind.map(|addr| addr.ip()).filter(|ip| ip.is_unspecified() && is_chosen)
     }
 
     /// Returns the interfaces for beacons, and the sources of addresses to look up.
@@ -210,7 +228,7 @@ impl MeshConfig {
         has_beacon_keys: bool,
     ) -> Result<Vec<Interfaces>, MeshError> {
         let leave_machine = interfaces.iter().any(|on| *on != Interfaces::Loopback);
-        let is_local = addr.ip().is_loopback();
+        let is_local = addr.ip().is_loopback() && self.automatic_address().is_none();
         if leave_machine && !(has_beacon_keys && self.security.is_shared()) {
             return Err(MeshError::NoSeal);
         }
@@ -302,6 +320,7 @@ impl Mesh {
         let (endpoint_settings, endpoint, addr) =
             config.open((&identity, &own), address, backplane.as_ref(), &runtime)?;
         let interfaces = config.check_beacons(interfaces, addr, !keys.is_empty())?;
+        let address = Arc::new(OwnAddress::new(addr, config.automatic_address()));
 
         let tasks = hub.tasks().on(&runtime.handle);
         let (discoveries, discovered) = mpsc::channel(MAX_WAITING);
@@ -309,18 +328,15 @@ impl Mesh {
         let licensing = config.licensing;
         let enforcer =
             licensing.limits().then(|| LicenseEnforcer::new(id, licensing, &config.cluster));
-        let mut announcement = config.announcement;
+        let mut announcement = Announcement { records_itself: true, ..config.announcement };
         if enforcer.is_some() {
             announcement.state = MemberState::Joining;
         }
         let gossip =
             start_gossip((id, addr), &config.cluster, &announcement, outgoing, &tasks).await?;
-        let discovery = discovery(&hub, addr, discoveries, &gossip, config.network);
+        let discovery = discovery(&hub, &address, discoveries, &gossip, config.network);
         beacon::start(id, &keys, interfaces, &endpoint_settings.tap, &discovery);
-        if backplane.is_some() || !sources.is_empty() {
-            hub.join_status().begin(backplane.is_some());
-        }
-        hub.join_status().set_min_nodes(config.min_nodes, clock::now());
+        begin_search(&hub, !sources.is_empty(), backplane.is_some(), config.min_nodes);
         seeds::start(seeds::system, sources, &discovery);
         let backplane = Mutex::new(
             backplane.map(|backplane| backplane.start(discovery.clone(), &runtime.handle)),
@@ -333,7 +349,8 @@ impl Mesh {
             endpoint_settings: Mutex::new(endpoint_settings),
             cluster: config.cluster,
             key,
-            addr,
+            address,
+            moving: tokio::sync::Mutex::default(),
             protocol: announcement.protocol,
             gossip,
             peer_requests: PeerRequests::new(),
@@ -358,7 +375,7 @@ impl Mesh {
 
     /// Returns the address at which peers reach this node.
     pub(crate) fn addr(&self) -> SocketAddr {
-        self.local.addr
+        self.local.address.current()
     }
 
     /// Returns the cluster's name.
@@ -486,10 +503,18 @@ async fn start_gossip(
     gossip.await.map_err(transport)
 }
 
+/// Makes the node wait for the cluster that it is configured to find, and for `min_nodes`.
+fn begin_search(hub: &Hub, has_sources: bool, has_backplane: bool, min_nodes: usize) {
+    if has_sources || has_backplane {
+        hub.join_status().begin(has_backplane);
+    }
+    hub.join_status().set_min_nodes(min_nodes, clock::now());
+}
+
 /// Returns the handle through which discovery tasks report the addresses that they find.
 fn discovery(
     hub: &Hub,
-    addr: SocketAddr,
+    address: &Arc<OwnAddress>,
     discoveries: mpsc::Sender<DiscoveredAddress>,
     gossip: &Gossip,
     network: Option<Arc<dyn Network>>,
@@ -499,7 +524,7 @@ fn discovery(
         members: gossip.members(),
         warnings: hub.warnings().clone(),
         join_status: Arc::clone(hub.join_status()),
-        addr,
+        own_address: Arc::clone(address),
         tasks: hub.tasks().essential("discovery"),
         network,
     }

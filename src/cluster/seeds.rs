@@ -133,7 +133,7 @@ async fn try_look_up(
         }
     }
     // A name may list each node twice, with IPv4 and with IPv6.
-    let is_usable = |addr: &SocketAddr| addr.is_ipv4() == discovery.addr.is_ipv4();
+    let is_usable = |addr: &SocketAddr| addr.is_ipv4() == discovery.addr().is_ipv4();
     if addrs.iter().any(is_usable) {
         peers.retain(|peer| peer.iter().any(is_usable));
     }
@@ -147,7 +147,7 @@ async fn try_look_up(
 /// Returns whether an address is this node's. Its host may have several, such as one of IPv4 and one of IPv6.
 fn is_own_address(addr: SocketAddr, discovery: &DiscoveryHandle) -> bool {
     let is_of_this_host = || discovery.network.is_none() && UdpSocket::bind((addr.ip(), 0)).is_ok();
-    addr == discovery.addr || addr.port() == discovery.addr.port() && is_of_this_host()
+    addr == discovery.addr() || addr.port() == discovery.addr().port() && is_of_this_host()
 }
 
 impl Source {
@@ -169,7 +169,7 @@ impl Source {
         };
         let hosts = timeout(RESOLVER_TIMEOUT, resolver(seed.host().to_owned())).await??;
         // Nodes with the same settings listen on the same port.
-        let own_port = Some(discovery.addr.port())
+        let own_port = Some(discovery.addr().port())
             .filter(|port| *port != 0 && seed.port.is_none() && !ports.contains(port));
         let peers = hosts.into_iter().take(MAX_ADDRS).map(|host| {
             let at = |port| {

@@ -125,6 +125,7 @@ fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), Sta
         mesh.min_nodes =
             nodes.ok_or_else(|| invalid("MIN_NODES", "expected a number from 1 to 255"))?.into();
     }
+    mesh.keeps_min_nodes = variables.flag("KEEP_MIN_NODES")?.unwrap_or(mesh.keeps_min_nodes);
     let seeds = variables.list("SEEDS", "a host or host:port", is_seed)?;
     let names = variables.list("DNS", "a name or name:port", is_seed)?;
     for (name, peers) in [("SEEDS", &seeds), ("DNS", &names)] {

@@ -28,6 +28,7 @@ const NAMES: &[&str] = &[
     "DNS",
     "BACKPLANE",
     "MIN_NODES",
+    "KEEP_MIN_NODES",
     "SECRET",
     "SECRET_FILE",
     "OTHER_SECRET",

@@ -72,7 +72,7 @@ impl Hub {
         let why = if let Some(why) = self.why_starting() {
             return Some(why);
         } else if self.read(|core| core.lacks_peers()) {
-            "this node has too few peers for its durability"
+            "this node has too few peers for its durability, or for `min_nodes`"
         } else if self.read(|core| core.is_ignored()) {
             "the other nodes ignore this one: see their warning `origins`"
         } else {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use tokio::sync::broadcast;
-use tokio_util::task::task_tracker::TaskTrackerToken;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 #[cfg(feature = "socketio")]
 use super::connection::Connection;
@@ -112,6 +112,11 @@ impl Hub {
     pub(crate) async fn until_no_runs(&self) {
         self.running_pushes.close();
         self.running_pushes.wait().await;
+    }
+
+    /// Returns the tracker of the handlers of an `App` that are running.
+    pub(crate) fn app_runs(&self) -> &TaskTracker {
+        &self.app_runs
     }
 
     /// Returns the counters.

@@ -9,6 +9,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{Links, Reachability};
+use crate::proto::SmallMap;
 
 /// How long a node that has met nobody waits for answers, before it takes itself for the first one.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
@@ -26,10 +27,18 @@ pub(crate) struct JoinStatus {
     /// How many peers the node must have at one time. Zero once it has had them.
     wanted_peers: AtomicUsize,
     reachability: Mutex<Reachability>,
-    /// Why the node has no licensed seat, if it has none. Unlike the rest, this can come back.
-    lacking_seat: RwLock<Option<String>>,
-    /// Why the node leaves its clients to peers that have the database, if it does. This can come back too.
-    lacking_database: RwLock<Option<String>>,
+    /// Why the node sends its clients away, with a text for each reason. Unlike the rest, these can come back.
+    unfit: RwLock<SmallMap<Unfit, String>>,
+}
+
+/// A reason why a node that has joined sends its clients to other nodes.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Unfit {
+    NoSeat,
+    TooFewNodes,
+    /// Its peers have the database, and it does not.
+    #[cfg(feature = "sqlx-0_9")]
+    NoDatabase,
 }
 
 #[derive(Debug)]
@@ -113,19 +122,22 @@ impl JoinStatus {
         self.reachability().handle_links(links, now);
     }
 
-    pub(crate) fn set_lacking_seat(&self, why: Option<String>) {
-        *self.lacking_seat.write() = why;
+    /// Sets the text of a reason that holds, or ends that reason.
+    pub(crate) fn set_unfit(&self, reason: Unfit, why: Option<String>) {
+        let mut unfit = self.unfit.write();
+        match why {
+            Some(why) => unfit.insert(reason, why),
+            None => unfit.remove(&reason),
+        };
     }
 
-    #[cfg(feature = "sqlx-0_9")]
-    pub(crate) fn set_lacking_database(&self, why: Option<String>) {
-        *self.lacking_database.write() = why;
+    pub(crate) fn is_unfit_for(&self, reason: Unfit) -> bool {
+        self.unfit.read().contains_key(&reason)
     }
 
-    /// Returns why a node that has joined sends its clients to other nodes, if it does: it has no licensed seat, or it
-    /// alone lacks the database.
+    /// Returns why a node that has joined sends its clients to other nodes, if it does.
     pub(crate) fn why_unfit(&self) -> Option<String> {
-        self.lacking_seat.read().clone().or_else(|| self.lacking_database.read().clone())
+        self.unfit.read().values().next().cloned()
     }
 
     /// Returns whether the node has yet to meet its cluster, or as many nodes as that must have.

@@ -9,7 +9,7 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 
-use super::{Hub, Incident};
+use super::{CallTally, Hub, Incident};
 use crate::{
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     message::Message,
@@ -62,6 +62,7 @@ pub(crate) struct CurrentCall {
     run: RefCell<HandlerRun>,
     /// The route of the running handler, and its name in a channel.
     handler: RefCell<Option<(Arc<str>, Option<&'static str>)>>,
+    tally: RefCell<CallTally>,
     /// True while the client waits for an answer that only its session can carry.
     awaits_answer: Cell<bool>,
     /// The dismissals that would have ended that session. They are carried out when this is dropped.
@@ -97,6 +98,7 @@ impl CurrentCall {
             run: HandlerRun::of_push(session, key.clone(), facts).into(),
             awaits_answer: key.is_question().into(),
             handler: RefCell::default(),
+            tally: RefCell::default(),
             dismissals: RefCell::default(),
             rechecked: RefCell::default(),
         }
@@ -112,6 +114,7 @@ impl CurrentCall {
             run: HandlerRun::unstored().into(),
             awaits_answer: awaits_answer.into(),
             handler: RefCell::default(),
+            tally: RefCell::default(),
             dismissals: RefCell::default(),
             rechecked: RefCell::default(),
         }
@@ -145,6 +148,11 @@ impl CurrentCall {
     /// Changes the run of the current call, if there is one.
     pub(crate) fn with_run<T>(change: impl FnOnce(&mut HandlerRun) -> T) -> Option<T> {
         CALL.try_with(|call| change(&mut call.run.borrow_mut())).ok()
+    }
+
+    /// Changes the tally of the current call, if there is one.
+    pub(crate) fn with_tally<T>(change: impl FnOnce(&mut CallTally) -> T) -> Option<T> {
+        CALL.try_with(|call| change(&mut call.tally.borrow_mut())).ok()
     }
 
     /// Publishes a message, unless it repeats one that an earlier run of the current call has published.

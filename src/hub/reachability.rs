@@ -8,6 +8,7 @@
 //! answer.
 
 mod causes;
+mod heard;
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +16,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::causes::{Cause, Causes};
+use self::{
+    causes::{Cause, Causes},
+    heard::Heard,
+};
 use crate::{
     id::NodeId,
     proto::{SmallMap, SmallSet},
@@ -48,6 +52,7 @@ pub(crate) struct Reachability {
     /// The missing nodes and addresses, each with the time from which this node warns about it.
     missing: SmallMap<Missing, Instant>,
     causes: Causes,
+    heard: Heard,
     /// When the node lost its last link. `None` while it has one, and before its first.
     alone_since: Option<Instant>,
     /// Since when the lookups of each source have failed.
@@ -206,6 +211,24 @@ impl Reachability {
         }
     }
 
+    /// Records a beacon of `node`, which should answer at `addr`. Returns for how long it has been heard without a link.
+    pub(crate) fn handle_beacon(
+        &mut self,
+        node: NodeId,
+        addr: SocketAddr,
+        now: Instant,
+    ) -> Duration {
+        if self.observed_address(node).is_some() {
+            return Duration::ZERO;
+        }
+        self.heard.handle_beacon(node, addr, now)
+    }
+
+    /// Notes that a node sends no further beacons.
+    pub(crate) fn handle_bye(&mut self, node: NodeId) {
+        self.heard.forget(node);
+    }
+
     /// Records whether the backplane works, and the time if that has changed.
     pub(crate) fn handle_backplane(&mut self, works: bool, now: Instant) {
         match (self.backplane, works) {
@@ -243,6 +266,9 @@ impl Reachability {
     /// Replaces the snapshot of the links, and updates which nodes are missing and why.
     pub(crate) fn handle_links(&mut self, links: Links, now: Instant) {
         self.causes.handle_links(&self.links, &links, now);
+        for &node in links.answered.values() {
+            self.heard.forget(node);
+        }
         self.lost_with_backplane
             .retain(|node| !links.members.contains_key(node) && !links.left.contains(node));
         if links.count > 0 {
@@ -285,7 +311,7 @@ impl Reachability {
     /// Returns the kind and the text of each current warning. `is_cut_off` is true if all peers have gone silent.
     ///
     /// The kinds are `alone` (no or too few peers), `peers` (a discovered peer does not answer, but others do), and
-    /// `address` (a member does not answer at its advertised address). While the backplane is away or has just
+    /// `address` (a member, or a node whose beacons arrive, does not answer at its address). While the backplane is away or has just
     /// returned, missing peers cause no warning.
     pub(crate) fn warnings(&self, is_cut_off: bool, now: Instant) -> Vec<(&'static str, String)> {
         let [mut alone, mut peers, mut address] = [const { Vec::new() }; 3];
@@ -306,6 +332,7 @@ impl Reachability {
                     };
                     findings.extend(self.explain(missing, now));
                 }
+                address.extend(self.heard_node_findings(now));
             }
         }
         let current = Self::KINDS.into_iter().zip([alone, peers, address]);
@@ -343,6 +370,18 @@ impl Reachability {
             (format!("node {} at {addr} has gone silent", node.short()), Advice::Silent)
         };
         recent.map(finding).collect()
+    }
+
+    /// Returns a finding and advice for each node that is heard, and does not become a member.
+    fn heard_node_findings(&self, now: Instant) -> impl Iterator<Item = (String, Advice)> {
+        let strangers = self.heard.lasting(WARN_AFTER, now).filter(move |(node, _)| {
+            !self.links.members.contains_key(node) && !self.has_license_cause(now)
+        });
+        strangers.map(|(node, addr)| {
+            let fact =
+                format!("node {} sends beacons, and does not answer at {addr}", node.short());
+            (fact, Advice::Address)
+        })
     }
 
     /// Returns the finding and the advice for something missing. `None` if it needs no warning, or has one of its own.

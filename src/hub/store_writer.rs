@@ -10,10 +10,10 @@
 //! Records here are those of the journal on disk.
 
 use std::{
-    io,
+    fmt, io,
     panic::{self, AssertUnwindSafe},
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::{self, Thread},
@@ -43,6 +43,12 @@ const STALLED_FROM_CHECKS: u32 = 10;
 
 const STALLED: &str = "a write has not returned for 5 s";
 
+const ADVICE: &str = "Check the disk, and the limit of open files (ulimit -n, LimitNOFILE=)";
+
+const ADVICE_IF_FULL: &str = "Its volume is full: free some room there, or enlarge it, and the store works again \
+    within 30 s. If you cannot, and other nodes are running, drain this node, empty the store's directory, and start \
+    it again";
+
 /// A node's handle to the thread that writes its store.
 #[derive(Debug)]
 pub(crate) struct StoreWriter {
@@ -60,9 +66,21 @@ struct StoreStatus {
     /// Wakes the task that watches for stalls.
     write_began: Notify,
     is_stalled: AtomicBool,
+    /// True if the last failure was that of a full disk.
+    is_full: AtomicBool,
+    other_files: OnceLock<OtherFiles>,
     is_closing: AtomicBool,
     /// True once the thread has released the directory.
     has_ended: watch::Sender<bool>,
+}
+
+/// Saves what the store has apart from its checkpoints and journals.
+struct OtherFiles(Box<dyn Fn() -> io::Result<()> + Send + Sync>);
+
+impl fmt::Debug for OtherFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
 }
 
 impl StoreWriter {
@@ -84,6 +102,8 @@ impl StoreWriter {
             write_steps: AtomicU64::new(0),
             write_began: Notify::new(),
             is_stalled: AtomicBool::new(false),
+            is_full: AtomicBool::new(false),
+            other_files: OnceLock::new(),
             is_closing: AtomicBool::new(false),
             has_ended: watch::Sender::new(false),
         });
@@ -109,6 +129,16 @@ impl StoreWriter {
     /// Wakes the thread, because there may be something to store.
     pub(super) fn wake(&self) {
         self.thread.unpark();
+    }
+
+    /// Sets what must be saved too, before a store that has failed counts as working again.
+    pub(crate) fn also_save(&self, save: impl Fn() -> io::Result<()> + Send + Sync + 'static) {
+        self.status.other_files.get_or_init(|| OtherFiles(Box::new(save)));
+    }
+
+    /// Returns what an operator should do about the store's failure.
+    pub(crate) fn advice(&self) -> &'static str {
+        self.status.advice()
     }
 
     /// Returns what the store held when the node started.
@@ -209,6 +239,8 @@ fn write(hub: &Weak<Hub>, status: &StoreStatus, mut store: DiskStore<impl Files>
 /// Reports that the disk has failed. Warns only if the reason is not that of the last failure.
 fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duration) {
     let reason = error.to_string();
+    let is_full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+    status.is_full.store(is_full, Ordering::Release);
     let before = status.state();
     match before {
         StoreState::Failed { reason: before } if before == reason => {
@@ -216,8 +248,8 @@ fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duratio
         }
         _ => warn!(
             %error,
-            "the store has failed: everything is kept only in memory until the disk works again. \
-             Check the disk, its free space, and the limit of open files (ulimit -n, LimitNOFILE=)"
+            "the store has failed: everything is kept only in memory until the disk works again. {}",
+            status.advice()
         ),
     }
     status.fail(hub, reason);
@@ -249,6 +281,9 @@ fn write_all(
 ) -> io::Result<()> {
     if status.state() != StoreState::Working {
         store.restart()?;
+        if status.is_full.load(Ordering::Acquire) {
+            store.remove_spare_files()?;
+        }
         if let Some(hub) = hub.upgrade() {
             hub.with(|core, _| core.retry_disk());
         }
@@ -303,11 +338,16 @@ fn write_batch(
     }
     if *is_checkpointing && let Some(bytes) = store.continue_checkpoint()? {
         *is_checkpointing = false;
+        if status.state() != StoreState::Working
+            && let Some(OtherFiles(save)) = status.other_files.get()
+        {
+            save()?;
+        }
         // The core is updated first, because callers may rely on a working store as soon as it is reported.
         hub.with(|core, now| core.handle_checkpointed(bytes, now));
         if status.state() != StoreState::Working {
-            info!(bytes, "the store works again: everything that this node knows is on the disk");
             status.state.send_replace(StoreState::Working);
+            info!(bytes, "the store works again: everything that this node knows is on the disk");
         }
     }
     Ok(if is_busy { BatchOutcome::Wrote } else { BatchOutcome::Idle })
@@ -316,6 +356,10 @@ fn write_batch(
 impl StoreStatus {
     fn state(&self) -> StoreState {
         self.state.borrow().clone()
+    }
+
+    fn advice(&self) -> &'static str {
+        if self.is_full.load(Ordering::Acquire) { ADVICE_IF_FULL } else { ADVICE }
     }
 
     /// Marks the store as failed. From then on nothing is reported as being on the disk.

@@ -415,7 +415,7 @@ impl Licenses {
     }
 }
 
-/// Why a licence was not installed. Nothing was changed, and trying again at once does not help.
+/// Why a licence was not installed. Trying again at once does not help. Nothing was changed, except with `NotSaved`.
 #[derive(Clone, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum InstallError {
@@ -449,6 +449,16 @@ pub enum InstallError {
         "three licences already wait for their turn: install this one when the first of them has begun"
     )]
     TooManyLater,
+    /// The licence applies, but this node's store has not taken it. The node keeps trying.
+    #[error(
+        "the licence applies, but a restart may lose it, because the store cannot save it ({reason}): repair the \
+         disk, or add it to the nodes' licence file"
+    )]
+    #[non_exhaustive]
+    NotSaved {
+        /// The error message of the system.
+        reason: String,
+    },
 }
 
 debug_as_sentence!(InstallError);

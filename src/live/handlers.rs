@@ -9,13 +9,12 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response};
-use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use tokio::time::timeout;
 use tracing::{Instrument, info_span};
@@ -27,7 +26,6 @@ use super::{
     channel::{BoundChannel, HandlerInfo},
     functions::{Bound, CallReason},
     refuse,
-    runs::{RunEnd, RunWindow},
     transactions::{CallAnswer, TransactionalCall, Transactions},
 };
 use crate::{
@@ -37,17 +35,14 @@ use crate::{
         session::Session,
     },
     base::{CauseLimiter, clock, logging::warn, message_of, without_data},
-    hub::{AnswerSlot, Call, CurrentCall, Histogram, current_question, show},
+    hub::{AnswerSlot, Call, CallCounts, CurrentCall, HANDLER_TIME_LIMIT, current_question, show},
     id::Principal,
     message::{Message, event::Named, refusal::code},
-    proto::{CallError, ChannelPart, Close, CloseCode, FailureKind, ShownBy},
+    proto::{CallError, ChannelPart, Close, FailureKind, ShownBy},
 };
 
 /// After how long a handler is reported, because it delays its client's later calls to that channel.
 pub(super) const SLOW_AFTER: Duration = Duration::from_secs(1);
-
-/// When a handler is cancelled. A page waits 30 s for an answer.
-const TIME_LIMIT: Duration = Duration::from_secs(25);
 
 /// The handlers of one kind of channel, on one node.
 pub(super) struct Handlers {
@@ -61,18 +56,9 @@ pub(super) struct Handlers {
 struct NamedHandler {
     info: HandlerInfo,
     function: Bound<Outcome>,
-    counts: Counts,
-    recent: Mutex<RunWindow>,
+    counts: Arc<CallCounts>,
+    slow_runs: AtomicU64,
     delay_warnings: CauseLimiter,
-}
-
-#[derive(Default)]
-struct Counts {
-    ok: AtomicU64,
-    refused: AtomicU64,
-    failed: AtomicU64,
-    slow: AtomicU64,
-    times: Histogram,
 }
 
 /// One call, from the moment that its handler is known.
@@ -91,8 +77,8 @@ impl Handlers {
         let handlers = channel.handlers.iter().map(|(info, function)| NamedHandler {
             info: *info,
             function: function.clone(),
-            counts: Counts::default(),
-            recent: Mutex::new(RunWindow::new(clock::now())),
+            counts: Arc::new(CallCounts::new(clock::now())),
+            slow_runs: AtomicU64::new(0),
             delay_warnings: CauseLimiter::default(),
         });
         Self {
@@ -147,12 +133,13 @@ impl Handlers {
 }
 
 impl Run<'_> {
-    /// Runs the call, and counts its outcome.
+    /// Runs the handler, and adds that run to the tally of its call.
     ///
-    /// Warns if the handler takes `SLOW_AFTER` or longer, and cancels it at `TIME_LIMIT`. A cancellation or a panic
+    /// Warns if the handler takes `SLOW_AFTER` or longer, and cancels it at `HANDLER_TIME_LIMIT`. A cancellation or a panic
     /// fails the call.
     async fn run_and_count(&self) -> Result<(), CallError> {
-        let NamedHandler { info, counts, .. } = self.handler;
+        let NamedHandler { info, counts, slow_runs, .. } = self.handler;
+        let _running = self.session.hub().app_runs().token();
         let began = clock::now();
         let span = || info_span!("call", channel = &*self.channel.pattern, event = info.name);
         let running = AssertUnwindSafe(async { self.answer().instrument(span()).await });
@@ -161,17 +148,18 @@ impl Run<'_> {
         let mut ended = clock::now();
         // A handler that blocks its thread is late without a timeout.
         if ended >= began + SLOW_AFTER {
-            counts.slow.fetch_add(1, Relaxed);
+            slow_runs.fetch_add(1, Relaxed);
             self.warn_of_delay("it has run for a second");
         }
         let result = match early_result {
             Ok(result) => result,
             Err(_) => {
-                let late_result = timeout(TIME_LIMIT.saturating_sub(SLOW_AFTER), running).await;
+                let late_result =
+                    timeout(HANDLER_TIME_LIMIT.saturating_sub(SLOW_AFTER), running).await;
                 ended = clock::now();
                 late_result.unwrap_or_else(|_| {
                     Ok(Err(format!(
-                        "it was cancelled after {TIME_LIMIT:?}: spawn a task for long work"
+                        "it was cancelled after {HANDLER_TIME_LIMIT:?}: spawn a task for long work"
                     )
                     .into()))
                 })
@@ -180,7 +168,7 @@ impl Run<'_> {
         let result = result
             .unwrap_or_else(|panic| Err(format!("it panicked: {}", message_of(&*panic)).into()));
         let result = result.map_err(HandlerError::into_call_error);
-        self.count(&result, ended.saturating_duration_since(began), ended);
+        CurrentCall::with_tally(|tally| tally.add_run(counts, ended - began));
         result.map_err(|error| self.named(error))
     }
 
@@ -238,21 +226,6 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Counts how a run has ended, and how long it took.
-    fn count(&self, result: &Result<(), CallError>, took: Duration, now: Instant) {
-        let NamedHandler { counts, recent, .. } = self.handler;
-        let (count, end) = match result {
-            Ok(()) => (&counts.ok, RunEnd::Ok),
-            Err(error) if error.answer().code == CloseCode::Internal => {
-                (&counts.failed, RunEnd::Failed)
-            }
-            Err(_) => (&counts.refused, RunEnd::Refused),
-        };
-        count.fetch_add(1, Relaxed);
-        counts.times.record(took);
-        recent.lock().record(end, took, now);
-    }
-
     /// Adds the event's name to an error's cause, which the session logs. Warns if the error asks for another run.
     fn named(&self, mut error: CallError) -> CallError {
         let info = self.handler.info;
@@ -294,17 +267,14 @@ impl AnyHandler for Handlers {
 
     /// Returns for each handler how many calls have succeeded, were refused, have failed, and how long they took.
     fn call_counts(&self) -> Vec<CallCount> {
-        let counts =
-            self.handlers.iter().map(|NamedHandler { info, counts, recent, .. }| CallCount {
-                pattern: Arc::clone(&self.pattern),
-                event: info.name,
-                ok: counts.ok.load(Relaxed),
-                refused: counts.refused.load(Relaxed),
-                failed: counts.failed.load(Relaxed),
-                slow: counts.slow.load(Relaxed),
-                times: counts.times.times(),
-                recent: recent.lock().sum(clock::now()),
-            });
+        let counts = self.handlers.iter().map(|handler| CallCount {
+            pattern: Arc::clone(&self.pattern),
+            event: handler.info.name,
+            totals: handler.counts.totals(),
+            slow: handler.slow_runs.load(Relaxed),
+            times: handler.counts.times(),
+            recent: handler.counts.recent(clock::now()),
+        });
         counts.collect()
     }
 

@@ -30,6 +30,7 @@ use super::{
     Hooks, Inner, Limits, Node, StartError,
     drain::watch_for_failure,
     licensing::{LicenseStore, read_license_file},
+    members::MemberSettings,
     startup::{LoadedStore, begin, cancel_on_drop},
 };
 use crate::{
@@ -448,29 +449,22 @@ impl Builder {
         let store = open_store(self.store.clone(), &mut self.mesh, &hub, &span).await?;
         let is_one_machine = self.mesh.backplane.as_ref().is_some_and(|broker| broker.is_local());
         let license_file = self.mesh.licensing.file.take();
+        let member_settings = MemberSettings::of(&self.mesh);
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         if let Some(store) = store {
-            store.begin(&hub, &span)?;
+            store.begin(&hub, mesh.addr(), &span)?;
         }
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let browser_cookies = self.cookies.into_browser_cookies(&mesh, &self.connect_policy)?;
         let cluster_id = browser_cookies.cluster_id.as_str().into();
         *hub.public_urls().write() = PublicUrls::of_cluster(cluster_id, is_one_machine);
-        start_upkeep(&hub, &tasks, &span);
-        let app = Arc::clone(&routes) as Arc<dyn Application>;
-        let connect_policy = self.connect_policy;
+        start_upkeep(&hub, member_settings, &span);
+        let (app, policy) = (Arc::clone(&routes) as Arc<dyn Application>, self.connect_policy);
         #[cfg(feature = "grpc")]
-        let grpc =
-            crate::server::Grpc::new(hub.clone(), app.clone(), clients.clone(), &connect_policy);
-        let server = Server::new(
-            hub.clone(),
-            app,
-            clients.clone(),
-            connect_policy,
-            browser_cookies,
-            span.clone(),
-        );
+        let grpc = crate::server::Grpc::new(hub.clone(), app.clone(), clients.clone(), &policy);
+        let server =
+            Server::new(hub.clone(), app, clients.clone(), policy, browser_cookies, span.clone());
         let inner = Inner {
             license_store: LicenseStore::of(self.store, &mesh),
             connection_limit: ConnectionLimit::new(self.limits.connections, hub.warnings().clone()),
@@ -487,6 +481,7 @@ impl Builder {
             hooks: self.hooks,
             env_http_addr: Mutex::new(self.http),
             shown: self.shown,
+            member_settings,
             started_at: clock::now(),
             clients,
             ended: CancellationToken::new(),
@@ -495,15 +490,21 @@ impl Builder {
             limits: Mutex::default(),
         };
         let node = Node { inner: Arc::new(inner) };
-        node.start_answering_peers();
         node.set_limits(self.limits)?;
-        node.start_license_tasks(license_file, &span);
+        start_services(&node, license_file, &span);
         begin_unless_failed(&node).await?;
         watch_for_failure(&node, span.clone());
         stop.disarm();
         span.in_scope(|| log_started(&node));
         Ok(node)
     }
+}
+
+/// Starts the tasks that answer peers, and that look after licences and members.
+fn start_services(node: &Node, license_file: Option<PathBuf>, span: &Span) {
+    node.start_answering_peers();
+    node.start_license_tasks(license_file, span);
+    node.start_watching_members(span.clone());
 }
 
 /// Runs `begin`, but returns at once if the node fails meanwhile. A failed node must not wait for a licence.
@@ -548,8 +549,9 @@ async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<
 }
 
 /// Starts the tasks that maintain the hub: its warnings, its probes and its sweeper.
-fn start_upkeep(hub: &Arc<Hub>, tasks: &Tasks, span: &tracing::Span) {
-    tasks.spawn(span.clone(), super::warnings::watch(Arc::clone(hub)));
+fn start_upkeep(hub: &Arc<Hub>, member_settings: MemberSettings, span: &tracing::Span) {
+    let tasks = hub.tasks();
+    tasks.spawn(span.clone(), super::warnings::watch(Arc::clone(hub), member_settings));
     hub.start_probes(span.clone());
     let swept = Arc::clone(hub);
     tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });

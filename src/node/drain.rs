@@ -14,6 +14,7 @@ use tracing::{Span, error, info, warn};
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
+    hub::HANDLER_TIME_LIMIT,
     proto::{Close, CloseCode, Core, MemberState, Pace, Roster, wire::channels::Envelope},
 };
 
@@ -37,6 +38,9 @@ const COUNT_CONNECTIONS_EVERY: Duration = Duration::from_millis(20);
 /// How long a drain waits at least for handlers, and a shutdown for silent peers, whatever the pace.
 pub(super) const MIN_FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_FINISH_TIMEOUT: Duration = Duration::from_secs(86_400);
+
+/// How long a drain waits for the responses of the last handlers to be written.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// For how many topics a shutdown logs the pushes that it strands.
 const MAX_LOGGED_TOPICS: usize = 16;
@@ -62,7 +66,8 @@ impl Node {
     ///
     /// The drain waits for the [streams](crate::TextStream) that this node writes, within its pace. With
     /// `Pace::Grace`, it waits until five sixths of the grace period have passed. It waits as long, and at least 10 s, for
-    /// the pushes that its handlers are running, and for silent peers if none of them has all its messages.
+    /// the pushes that its handlers are running, and for silent peers if none of them has all its messages. At the
+    /// default pace, it also waits for each running handler of an `App`, which is cancelled after 25 s.
     ///
     /// Under a licence, the node hands its seat on at once. If no other node serves, it waits as long for one that
     /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients.
@@ -169,6 +174,11 @@ impl Node {
         // The shutdown closes the ports. A balancer then takes the node for dead, and may cut its requests.
         let requests = timeout(SHUTDOWN_STEP, connection_limit.open_requests.finished());
         let _ = join(self.finish_pushes(end), requests).await;
+        if pace == Pace::default() && !hub.app_runs().is_empty() {
+            hub.app_runs().close();
+            let _ = timeout(HANDLER_TIME_LIMIT, hub.app_runs().wait()).await;
+            let _ = timeout(ANSWER_TIMEOUT, connection_limit.open_requests.finished()).await;
+        }
         self.shut_down(end).await;
     }
 

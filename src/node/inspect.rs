@@ -136,8 +136,8 @@ impl Node {
                 }
             }
         }
-        cluster.vanished =
-            self.inner.hub.read(|core| core.silent_nodes().map(|node| node.to_string()).collect());
+        cluster.missing = self.missing_members();
+        cluster.vanished = cluster.missing.iter().map(|member| member.id.clone()).collect();
         let nodes = cluster.nodes.into_iter();
         cluster.nodes = nodes.map(|member| with_standby(member, licensing.as_ref())).collect();
         ClusterReport { licensing, ..cluster }
@@ -145,7 +145,7 @@ impl Node {
 
     /// Returns the node's current warnings, including those about licences.
     fn warning_reports(&self) -> Vec<WarningReport> {
-        let mut warnings = warnings::current(&self.inner.hub);
+        let mut warnings = warnings::current(&self.inner.hub, self.inner.member_settings);
         let of_license = self.inner.mesh.enforcer().map(|enforcer| enforcer.lock().warnings());
         for (kind, message) in of_license.unwrap_or_default() {
             warnings.push(WarningReport {

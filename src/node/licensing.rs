@@ -26,6 +26,7 @@ use super::{Node, StartError};
 use crate::{
     base::Tasks,
     cluster::{SeatDenial, SeatStatus},
+    hub::Unfit,
     license::{IfFull, License},
     proto::{Close, CloseCode, MemberState, Pace, Roster, licensing::MARGIN},
     report::LicensingReport,
@@ -147,7 +148,7 @@ impl Node {
         if self.inner.mesh.announcement().state == MemberState::Draining {
             return;
         }
-        hub.join_status().set_lacking_seat(obstacle);
+        hub.join_status().set_unfit(Unfit::NoSeat, obstacle);
         if state == MemberState::Joining {
             let close = Close::new(CloseCode::GoingAway, "this node has no licensed seat");
             for client in hub.attachments() {

@@ -22,7 +22,8 @@ use crate::{
     base::{logging, logging::info},
     proto::Pace,
     server::{
-        ConnectionLimit, HttpLimits, Responder, Tls, TlsError, TlsFiles, listen, raise_backlog,
+        ConnectionLimit, HealthFallback, HttpLimits, Responder, Tls, TlsError, TlsFiles, listen,
+        raise_backlog,
         service::{self, RequestBody},
     },
 };
@@ -333,6 +334,9 @@ impl NodeServer {
     /// Serves your own `tower` service. This is usually an axum router that passes all other requests to
     /// [`Node::service`].
     ///
+    /// The node answers `/healthz` and `/livez` unless your service has routes for them, also if it is nested below a
+    /// prefix. To tell such a route from a fallback, it once asks your service for a path that does not exist.
+    ///
     /// All connections have the limits of the node, whatever they request: the number of connections, and
     /// the size and duration of a request's head. Your service must limit how long the bodies of its own
     /// requests and responses may take: a client can pause a download for as long as its system answers.
@@ -345,7 +349,8 @@ impl NodeServer {
         B: Send + 'static,
     {
         self.audience = CLIENTS;
-        self.service = service::responder(app).of_application();
+        let health = Some(HealthFallback::new(Arc::clone(&self.node.inner.server)));
+        self.service = service::responder(app, health).of_application();
         self
     }
 
@@ -379,7 +384,7 @@ impl NodeServer {
     /// Sets the pace at which the node sends its clients to other nodes after the signal of
     /// [`shutdown_on`](Self::shutdown_on).
     ///
-    /// Defaults to [`Pace::default`], with which the drain takes at most 20 s.
+    /// Defaults to [`Pace::default`], with which the drain takes at most 20 s, unless a handler runs longer.
     pub fn pace(mut self, pace: Pace) -> Self {
         self.pace = pace;
         self

@@ -10,7 +10,7 @@ use std::{fmt::Display, sync::atomic::Ordering, time::Duration};
 use super::{Node, statistics::transport_name, warnings};
 use crate::{
     api::directory::CallCount,
-    hub::{LoadFigures, Statistics, Times},
+    hub::{CallTotals, LoadFigures, Statistics, Times},
     proto::{Audience, Dropped, Tally},
     report::{LicensingReport, LinkReport, NodeReport, RefusalCount, detachment_name},
 };
@@ -67,6 +67,13 @@ impl Node {
         }
         page.gauge("members", "Nodes that this node takes for alive, by state.")
             .by("state", states.into_iter().zip(counts));
+        let missing = self.missing_members();
+        page.gauge("members_missing", "Members that have gone without a drain.")
+            .value(missing.len());
+        let mut each = page.gauge("member_missing", "Each missing member, as labels; always 1.");
+        for member in &missing {
+            each.series("", &[("member", &member.id), ("address", &member.address)], 1);
+        }
         let gossip = self.inner.mesh.gossip_traffic();
         page.counter("gossip_sent_total", "Gossip messages that were sent.").value(gossip.sent);
         let help = "Bytes of gossip that were sent, before compression.";
@@ -144,9 +151,10 @@ impl Node {
 }
 
 fn write_calls(page: &mut MetricsPage, counts: &[CallCount]) {
-    let help = "Runs of the handlers of an App, by channel, event and outcome.";
+    let help = "Calls to the handlers of an App, by channel, event and outcome.";
     let mut calls = page.counter("calls_total", help);
-    for CallCount { pattern, event, ok, refused, failed, .. } in counts {
+    for CallCount { pattern, event, totals, .. } in counts {
+        let CallTotals { ok, refused, failed, .. } = totals;
         for (outcome, total) in [("ok", ok), ("refused", refused), ("failed", failed)] {
             calls.series(
                 "",
@@ -155,12 +163,22 @@ fn write_calls(page: &mut MetricsPage, counts: &[CallCount]) {
             );
         }
     }
+    let mut retries = page.counter("call_retries_total", "Further runs for those calls.");
+    for CallCount { pattern, event, totals, .. } in counts {
+        retries.series("", &[("channel", pattern), ("event", event)], totals.retries);
+    }
+    let help = "Time that those calls have waited outside their handlers, as for a lock.";
+    let mut waits = page.counter("call_wait_seconds_total", help);
+    for CallCount { pattern, event, totals, .. } in counts {
+        waits.series("", &[("channel", pattern), ("event", event)], totals.waited.as_secs_f64());
+    }
     let help = "Runs of those handlers that have taken more than a second.";
     let mut slow_calls = page.counter("calls_slow_total", help);
     for CallCount { pattern, event, slow, .. } in counts {
         slow_calls.series("", &[("channel", pattern), ("event", event)], slow);
     }
-    let mut seconds = page.metric("histogram", "call_seconds", "Time that those runs took.");
+    let help = "Time from the arrival of those calls to their answers.";
+    let mut seconds = page.metric("histogram", "call_seconds", help);
     for CallCount { pattern, event, times, .. } in counts {
         seconds.times(&[("channel", pattern), ("event", event)], times);
     }

@@ -47,7 +47,7 @@ pub(crate) enum OperatorRequest {
     Refusals { session: Option<SessionId>, principal: Option<Principal> },
     /// The latest failed calls that match: a list of [`FailedCallReport`](crate::report::FailedCallReport).
     FailedCalls(CallFilter),
-    /// For each handler its channel's pattern, its name, and its [`RecentRuns`](crate::report::RecentRuns).
+    /// For each handler its channel's pattern, its name, and its [`RecentCalls`](crate::report::RecentCalls).
     HandlerRuns,
     /// What operators did on the node: a list of [`AuditEntry`](crate::report::AuditEntry).
     Audit,

@@ -12,6 +12,7 @@ use tracing::{Span, info, warn};
 use super::{Inner, Node, jobs};
 use crate::{
     base::clock,
+    hub::Unfit,
     live::postgres::{Database, Relay},
     proto::{Close, CloseCode, Roster},
 };
@@ -66,7 +67,8 @@ impl Node {
         if outage.is_lasting() != was_lasting {
             // Anybody can read this in the health check, so it does not quote the error.
             let why = "this node cannot use the database, and other nodes can";
-            hub.join_status().set_lacking_database(outage.is_lasting().then(|| why.to_owned()));
+            let lasting = outage.is_lasting().then(|| why.to_owned());
+            hub.join_status().set_unfit(Unfit::NoDatabase, lasting);
             if outage.is_lasting() {
                 warn!(error = lacking, "{why}: sending its clients to them");
             } else {

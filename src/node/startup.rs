@@ -2,6 +2,7 @@
 //! active.
 
 use std::{
+    net::SocketAddr,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -14,8 +15,9 @@ use super::{Node, StartError};
 use crate::{
     base::{OnDrop, Tasks, clock, logging},
     hub::{Hub, StoreWriter},
+    id::NodeId,
     proto::Core,
-    store::{Directory, DiskStore, Loaded, OpenError, Recovered, licenses, recover},
+    store::{Directory, DiskStore, Loaded, OpenError, Recovered, licenses, recover, writers},
 };
 
 /// How long a starting node waits to catch up with its peers.
@@ -26,6 +28,8 @@ pub(super) struct LoadedStore {
     store: DiskStore<Directory>,
     recovered: Recovered,
     path: PathBuf,
+    /// The nodes that have written its files, the latest first.
+    writers: Vec<NodeId>,
     /// The tokens of the licences that it has kept.
     pub(super) licenses: String,
 }
@@ -46,19 +50,26 @@ impl LoadedStore {
             let _span = span.enter();
             let directory = Directory::open(&dir, &cluster)?;
             let recovered = hub.with(|core, now| load(&directory, core, now))?;
+            let writers = writers(&directory)?;
             let store = DiskStore::new(directory, hub.id())?;
             log_recovery(&recovered);
             let licenses = licenses::read(&dir)?;
-            Ok(Self { store, recovered, path: dir, licenses })
+            Ok(Self { store, recovered, path: dir, writers, licenses })
         }));
         let opened = opening.await.map_err(std::io::Error::other).map_err(OpenError::Io);
         let opened: Result<Self, OpenError> = opened.and_then(|opened| opened);
         opened.map_err(|source| StartError::Store { path, source: Box::new(source) })
     }
 
-    /// Starts writing every later change of the hub to the store.
-    pub(super) fn begin(self, hub: &Arc<Hub>, span: &Span) -> Result<(), StartError> {
-        let Self { store, recovered, path, .. } = self;
+    /// Makes the node at `addr` the successor of the store's last writer, and starts writing every change to the store.
+    pub(super) fn begin(
+        self,
+        hub: &Arc<Hub>,
+        addr: SocketAddr,
+        span: &Span,
+    ) -> Result<(), StartError> {
+        let Self { store, recovered, path, writers, .. } = self;
+        hub.with(|core, now| core.replace_writer(&writers, addr, now));
         let store_writer = StoreWriter::start(hub, store, recovered, span.clone());
         let failed = |source| StartError::Store { path, source: Box::new(source) };
         hub.set_store_writer(store_writer.map_err(failed)?);

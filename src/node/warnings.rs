@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use tracing::warn;
 
+use super::members::{self, MemberSettings};
 use crate::{
     base::{LogThrottle, clock},
     hub::{ActiveWarnings, Hub, LoadFigures},
@@ -35,6 +36,7 @@ pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
         .map(|kind| kind.name())
         .chain([OVERLOAD, STORE])
         .chain(Reachability::KINDS)
+        .chain(members::WARNINGS)
         .chain(crate::cluster::LICENSE_WARNINGS)
         .chain(warnings)
 }
@@ -42,12 +44,12 @@ pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
 /// Logs each active warning once a minute, and its end, until the node ends.
 ///
 /// Also logs nodes that were lost while the broker was unreachable, and evictions of history and of deduplication keys.
-pub(super) async fn watch(hub: Arc<Hub>) {
+pub(super) async fn watch(hub: Arc<Hub>, settings: MemberSettings) {
     let mut active = ActiveWarnings::at_most_every(WARN_EVERY);
     let mut evictions = LogThrottle::default();
     let mut key_evictions = LogThrottle::default();
     while hub.tasks().until_cancelled(tokio::time::sleep(CHECK_EVERY)).await.is_some() {
-        active.update(conditions(&hub).collect(), clock::now());
+        active.update(conditions(&hub, settings).collect(), clock::now());
         // The backplane is the broker through which nodes communicate. Its outage no longer explains these absences.
         let lost = hub.join_status().reachability().take_not_returned(clock::now());
         for node in lost {
@@ -72,33 +74,36 @@ pub(super) async fn watch(hub: Arc<Hub>) {
 }
 
 /// Returns the current warnings of a node. The store and the incidents log their own.
-pub(super) fn current(hub: &Hub) -> Vec<WarningReport> {
+pub(super) fn current(hub: &Hub, settings: MemberSettings) -> Vec<WarningReport> {
     let report = |kind: &str, message| WarningReport {
         kind: kind.to_owned(),
         node: hub.id().to_string(),
         message,
     };
-    let mut warnings: Vec<_> = conditions(hub)
+    let mut warnings: Vec<_> = conditions(hub, settings)
         .chain(hub.warnings().current(clock::now()))
         .map(|(kind, message)| report(kind, message))
         .collect();
-    if let Some(StoreState::Failed { reason }) =
-        hub.store_writer().map(|store_writer| store_writer.state())
+    if let Some(store_writer) = hub.store_writer()
+        && let StoreState::Failed { reason } = store_writer.state()
     {
-        let message = format!("the store has failed, and the node tries to use it again: {reason}");
+        let advice = store_writer.advice();
+        let message =
+            format!("the store has failed, and the node tries to use it again: {reason}. {advice}");
         warnings.push(report(STORE, message));
     }
     warnings
 }
 
 /// Returns the kind and the text of each warning about a limit, the machine's load, or peers.
-fn conditions(hub: &Hub) -> impl Iterator<Item = (&'static str, String)> {
+fn conditions(hub: &Hub, settings: MemberSettings) -> impl Iterator<Item = (&'static str, String)> {
     let near = hub.with(|core, _| core.view().near_limits());
     let near = near.into_iter().map(|near| (near.kind.name(), sentence(&near)));
     let now = clock::now();
     let is_cut_off = hub.read(|core| core.is_cut_off(now));
     let of_peers = hub.join_status().reachability().warnings(is_cut_off, now);
-    near.chain(of_peers).chain(overload(hub.load().figures()).map(|message| (OVERLOAD, message)))
+    let of_load = overload(hub.load().figures()).map(|message| (OVERLOAD, message));
+    near.chain(of_peers).chain(members::warnings(hub, settings, now)).chain(of_load)
 }
 
 /// Returns the text of the warning about overload, if there is any.
@@ -177,7 +182,8 @@ mod tests {
         let _log = log.install();
         let limits = CoreLimits { topics: 5, ..CoreLimits::default() };
         let hub = Arc::new(Hub::new(NodeId::from_bits(1), limits, Tasks::guarded()));
-        hub.tasks().spawn(tracing::Span::none(), watch(Arc::clone(&hub)));
+        let settings = MemberSettings::default();
+        hub.tasks().spawn(tracing::Span::none(), watch(Arc::clone(&hub), settings));
         let swept = Arc::clone(&hub);
         hub.tasks().spawn(tracing::Span::none(), async move { swept.sweep().await });
         let session = crate::id::SessionId::from_bits(1);
@@ -186,13 +192,13 @@ mod tests {
         let idle = TopicName::parse("/idle").unwrap();
         hub.with(|core, now| core.publish(&idle, Recipients::Everyone, "m".into(), now)).unwrap();
         for name in ["/a", "/b", "/c", "/d"] {
-            assert!(current(&hub).is_empty());
+            assert!(current(&hub, settings).is_empty());
             let topic = TopicName::parse(name).unwrap();
             hub.with(|core, now| core.join(session, &topic, now)).unwrap();
         }
         let line = log.line_with("4 of at most 5 topics").await;
         assert!(line.contains("WARN") && line.contains(r#"kind="topics""#), "{line}");
-        assert!(line.contains(&current(&hub)[0].message), "{line}");
+        assert!(line.contains(&current(&hub, settings)[0].message), "{line}");
     }
 
     #[test]

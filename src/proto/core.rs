@@ -22,10 +22,12 @@ mod final_messages;
 mod fleeting;
 #[cfg(feature = "node")]
 mod handler_runs;
+mod held_work;
 mod lending;
 mod limits;
 mod links;
 mod management;
+mod members;
 mod memberships;
 mod outputs;
 mod pauses;
@@ -50,6 +52,7 @@ mod tests;
 mod timers;
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -63,6 +66,7 @@ use super::{
     explain::flight_recorder::{FlightRecorder, SessionEvent},
     limits::{CoreLimits, Refused, check_message},
     log::entry::GAP_KEY,
+    membership::{hold::Hold, records::MemberRecords},
     pushing::{
         confirmation_batching::ConfirmationBatching, posts::Posts, pushes::Pushes, waits::Waits,
         watches::Watches,
@@ -73,7 +77,7 @@ use super::{
         disk::Disk,
         peer::Lane,
         peers::Peers,
-        records::{DISMISSAL, SCHEDULE, SUBSCRIPTION},
+        records::{DISMISSAL, MEMBER, SCHEDULE, SUBSCRIPTION},
         sync_state::SyncState,
         uptime::PRECISION,
     },
@@ -89,6 +93,8 @@ use crate::{
 use outputs::Queues;
 use restoration::Restoration;
 
+#[cfg(feature = "node")]
+pub(crate) use members::MemberFacts;
 pub use outputs::{CoreEvent, Ended, Outputs};
 pub use pushes::Push;
 
@@ -135,6 +141,13 @@ pub struct Core {
     exclusives: Exclusives,
     schedules: Schedules,
     sync: SyncState,
+    members: MemberRecords,
+    /// Set while members are unaccounted for.
+    hold: Option<Hold>,
+    /// With fewer live peers than this, the node begins no work.
+    min_peers: usize,
+    /// The sessions whose pushes wait because of `hold` or `min_peers`.
+    held_sessions: BTreeSet<SessionId>,
     watches: Watches,
     /// The presence indexes that callers have requested.
     audiences: Audiences,
@@ -177,6 +190,10 @@ impl Core {
             exclusives: Exclusives::default(),
             schedules: Schedules::default(),
             sync: SyncState::default(),
+            members: MemberRecords::new(id),
+            hold: None,
+            min_peers: 0,
+            held_sessions: BTreeSet::new(),
             watches: Watches::default(),
             audiences: Audiences::default(),
             flight_recorder: FlightRecorder::new(limits.flight),
@@ -537,6 +554,7 @@ impl Core {
         self.end_attachment(session.id, Ended::Closed(reason));
         self.deadlines.clear(&session.id);
         self.pushes.cancel_abandonment(session.id);
+        self.held_sessions.remove(&session.id);
         self.waits.remove(session.id);
         self.waits.confirmed.remove(&session.id);
         self.watches.handle_session(session.id, &mut self.replica);
@@ -557,14 +575,17 @@ impl Core {
         self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
     }
 
-    /// Reacts to a change of the replicated record `name`, whose prefix says what it describes. A scheduled message or
-    /// an exclusive subscription is updated. A dismissal, which takes a user's access away, is reported to the hub: it
+    /// Reacts to a change of the replicated record `name`, whose prefix says what it describes. A scheduled message,
+    /// a member or an exclusive subscription is updated. A dismissal, which takes a user's access away, is reported to the hub: it
     /// may have come in a snapshot, without its operation.
     fn handle_record(&mut self, name: &Arc<str>, now: Instant) {
         if name.starts_with(SCHEDULE) {
             self.schedules.handle_record(name, self.replica.records());
         } else if name.starts_with(SUBSCRIPTION) {
             self.handle_reader_record(name, now);
+        } else if name.starts_with(MEMBER) {
+            self.members.handle_record(name, self.replica.records());
+            self.begin_hold_if_due(now);
         } else if name.starts_with(DISMISSAL) {
             let recorded_dismissal =
                 Dismissal::from_record_name(name).zip(self.replica.records().since(name));

@@ -1,4 +1,4 @@
-//! What nodes report to each other about calls: the failed ones, and the recent runs of each handler.
+//! What nodes report to each other about calls: the failed ones, and the recent ones of each handler.
 
 use std::collections::BTreeMap;
 
@@ -57,43 +57,54 @@ impl CallFilter {
     }
 }
 
-/// The runs of one handler in a span of time. Those of several nodes can be added.
+/// The calls of one handler in a span of time. Those of several nodes can be added. Version 0.2.1 reports each run as
+/// a call.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub(crate) struct RecentRuns {
+pub(crate) struct RecentCalls {
     pub(crate) per_second: f64,
     pub(crate) refused: u64,
     pub(crate) failed: u64,
-    /// How many runs took each rounded duration, in microseconds.
+    pub(crate) retries: u64,
+    /// How many calls took each rounded duration, in microseconds.
     pub(crate) durations_us: BTreeMap<u64, u64>,
+    /// The same for their waits, without the calls that had none.
+    pub(crate) waits_us: BTreeMap<u64, u64>,
 }
 
-#[cfg(any(feature = "control", feature = "live"))]
-impl RecentRuns {
+impl RecentCalls {
     pub(crate) fn add(&mut self, other: &Self) {
         self.per_second += other.per_second;
         self.refused = self.refused.saturating_add(other.refused);
         self.failed = self.failed.saturating_add(other.failed);
-        for (&duration, &runs) in &other.durations_us {
-            let sum = self.durations_us.entry(duration).or_default();
-            *sum = sum.saturating_add(runs);
-        }
+        self.retries = self.retries.saturating_add(other.retries);
+        add_counts(&mut self.durations_us, &other.durations_us);
+        add_counts(&mut self.waits_us, &other.waits_us);
     }
 
     pub(crate) fn count(&self) -> u64 {
         self.durations_us.values().copied().fold(0, u64::saturating_add)
     }
 
-    /// Returns the duration that `percent` of the runs have not exceeded. `None` without runs.
+    /// Returns the value of `counts` that `percent` of the calls have not exceeded. It is 0 for the calls that `counts`
+    /// lacks. `None` without calls.
     #[cfg(feature = "control")]
-    pub(crate) fn percentile_us(&self, percent: u64) -> Option<u64> {
-        let mut left = self.count().saturating_mul(percent).div_ceil(100);
-        for (&duration, &runs) in &self.durations_us {
-            if runs >= left {
-                return Some(duration);
+    pub(crate) fn percentile_us(&self, counts: &BTreeMap<u64, u64>, percent: u64) -> Option<u64> {
+        let calls = Some(self.count()).filter(|calls| *calls > 0)?;
+        let mut above = calls.saturating_sub(calls.saturating_mul(percent).div_ceil(100));
+        for (&value, &count) in counts.iter().rev() {
+            if count > above {
+                return Some(value);
             }
-            left -= runs;
+            above -= count;
         }
-        None
+        Some(0)
+    }
+}
+
+fn add_counts(sums: &mut BTreeMap<u64, u64>, counts: &BTreeMap<u64, u64>) {
+    for (&value, &count) in counts {
+        let sum = sums.entry(value).or_default();
+        *sum = sum.saturating_add(count);
     }
 }

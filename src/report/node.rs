@@ -234,6 +234,20 @@ pub struct MemberReport {
     pub relay: Option<RelayReport>,
 }
 
+/// A member that has gone without a drain: it has crashed, hangs or is cut off.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
+#[serde(default)]
+#[non_exhaustive]
+pub struct MissingMemberReport {
+    /// The id that the node had.
+    pub id: String,
+    /// The address at which its peers reached it.
+    pub address: String,
+    /// When it was found missing. The time for which all nodes were down may be left out.
+    pub since_ms: u64,
+}
+
 /// One node's relay, which publishes the events that PostgreSQL has committed.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
@@ -305,7 +319,9 @@ pub struct ClusterReport {
     pub nodes: Vec<MemberReport>,
     /// The ids of the nodes that did not answer in time. What only they know is missing here.
     pub unanswered: Vec<String>,
-    /// The ids of the nodes that have lately vanished without saying goodbye: they died, hang or are cut off.
+    /// The members that have gone without a drain, until they are replaced or dismissed.
+    pub missing: Vec<MissingMemberReport>,
+    /// The ids of the `missing` members.
     pub vanished: Vec<String>,
     /// The number of sessions, attached or not.
     pub sessions: usize,

@@ -3,7 +3,7 @@
 //! A `Negotiation` is what the request asks for: its session, transport and options.
 
 mod polling;
-mod probes;
+pub(super) mod probes;
 mod replacement_session;
 #[cfg(feature = "socketio")]
 mod socketio;

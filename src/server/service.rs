@@ -20,7 +20,7 @@ pub use super::http::body::Body;
 use crate::server::Grpc;
 
 use super::{
-    BoxBody, Responder, Server, boxed,
+    BoxBody, HealthFallback, Responder, Server, boxed,
     http::{BoxError, exchange::Exchange},
     middleware, move_token_to_header,
 };
@@ -145,13 +145,14 @@ impl http_body::Body for RequestBody {
 }
 
 /// Returns a `tower` service in the form that the node's HTTP server calls.
-pub(crate) fn responder<S, B>(service: S) -> Responder
+pub(crate) fn responder<S, B>(service: S, health: Option<HealthFallback>) -> Responder
 where
     S: tower_service::Service<Request<RequestBody>, Response = Response<B>, Error = Infallible>,
     S: Clone + Send + 'static,
     S::Future: Send,
     B: http_body::Body<Error: Into<BoxError>> + Send + 'static,
 {
+    let health = health.map(Arc::new);
     Responder::new(move |mut request| {
         // The application's middleware then finds the token of a WebSocket where other requests have it.
         move_token_to_header(request.headers_mut());
@@ -164,6 +165,10 @@ where
             };
             responding.map(|Ok(response)| response.map(boxed)).boxed()
         };
-        middleware::pass_through(request, call).map(Ok)
+        match health.clone() {
+            Some(health) => health.answer(request, call).left_future(),
+            None => middleware::pass_through(request, call).right_future(),
+        }
+        .map(Ok)
     })
 }

@@ -7,7 +7,8 @@
 //! A plain client does not acknowledge what it receives. Its messages count as received once the
 //! connection has outlasted the TCP timeout, which would have revealed a loss. A client that
 //! reconnects before that gets them again, unless it reports its position. A postman client is sent
-//! marks, and confirms in posts which messages its application has.
+//! marks, and confirms in posts which messages its application has. It also answers heartbeats with posts, because a
+//! proxy hides from the node that a client has vanished.
 
 use std::{
     collections::VecDeque,
@@ -35,6 +36,9 @@ use crate::{
 /// The idle timeout of a stream without heartbeats, on which the node cannot detect a dead client.
 /// The stream then ends, and a live client reconnects.
 const QUIET_FOR: Duration = Duration::from_secs(300);
+
+/// The least time that a client has to answer a heartbeat. Its post may have to be repeated.
+const SHORTEST_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The field that makes an `EventSource` reconnect after 1 s, because its default may be longer.
 const RETRY: &[u8] = b"retry:1000\r\n\r\n";
@@ -64,6 +68,8 @@ pub(super) struct Stream {
     heartbeat: Option<Bytes>,
     heartbeat_interval: Duration,
     heartbeat_at: Instant,
+    /// `None` unless the client answers heartbeats.
+    answers: Option<HeartbeatAnswers>,
     mark: TimedMark,
     reminder: Reminder,
     /// True if a piece was returned that may not be written yet.
@@ -112,6 +118,9 @@ impl Stream {
             None => QUIET_FOR,
         };
         let heartbeat_at = clock::now() + heartbeat_interval;
+        let timeout = feed.hub().heartbeat().max(SHORTEST_ANSWER_TIMEOUT);
+        let answers = (negotiation.postman && negotiation.answers_heartbeats)
+            .then_some(HeartbeatAnswers { timeout, due: None });
         debug!(
             resumed = feed.attached().resumed,
             ?dialect,
@@ -129,6 +138,7 @@ impl Stream {
             heartbeat,
             heartbeat_interval,
             heartbeat_at,
+            answers,
             mark: TimedMark::new(TimedMark::LOSS_TIMEOUT),
             reminder: Reminder::default(),
             has_unwritten_piece: false,
@@ -196,7 +206,9 @@ impl Stream {
             piece.extend_from_slice(self.dialect.message(&entry));
         }
         write_id(last_id, &mut piece);
-        self.heartbeat_at = now + self.heartbeat_interval;
+        if self.answers.is_none() {
+            self.heartbeat_at = now + self.heartbeat_interval;
+        }
         self.has_unwritten_piece = true;
         let confirmation_request = self.confirmation_request();
         match last {
@@ -240,7 +252,7 @@ impl Stream {
             }
             if self.heartbeat_at <= now {
                 self.heartbeat_at = now + self.heartbeat_interval;
-                self.is_over = self.heartbeat.is_none();
+                self.is_over = self.heartbeat.is_none() || self.has_client_vanished(now);
                 return Poll::Ready(self.heartbeat.clone().unwrap_or_default());
             }
             if self.reminder.due().is_some_and(|due| due <= now) {
@@ -248,6 +260,22 @@ impl Stream {
             }
         }
     }
+
+    /// Returns whether the answer to an earlier heartbeat is overdue. Otherwise awaits that to the next one.
+    fn has_client_vanished(&mut self, now: Instant) -> bool {
+        let Some(answers) = &mut self.answers else { return false };
+        if self.feed.hub().with(|core, _| core.take_sign_of_life(self.feed.key())) {
+            answers.due = None;
+        }
+        *answers.due.get_or_insert(now + answers.timeout) <= now
+    }
+}
+
+/// The wait for a client's answer to the heartbeats of its stream. Any post counts as one.
+#[derive(Debug)]
+struct HeartbeatAnswers {
+    timeout: Duration,
+    due: Option<Instant>,
 }
 
 /// Appends the field that gives the next event an id, if there is one.

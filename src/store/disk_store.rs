@@ -29,6 +29,8 @@ pub(crate) struct DiskStore<F: Files> {
     checkpoint: Option<Checkpoint<F::File>>,
     /// The newest checkpoint that is on the disk.
     newest_checkpoint: Option<u64>,
+    /// True once this node has stored a checkpoint. One that it has found may be damaged.
+    is_newest_own: bool,
     /// True if the store was restarted, and has stored no checkpoint since then.
     is_restarting: bool,
 }
@@ -64,7 +66,16 @@ impl<F: Files> DiskStore<F> {
         let journal = None;
         let checkpoint = None;
         let is_restarting = false;
-        Ok(Self { files, node, next_number, journal, checkpoint, newest_checkpoint, is_restarting })
+        Ok(Self {
+            files,
+            node,
+            next_number,
+            journal,
+            checkpoint,
+            newest_checkpoint,
+            is_newest_own: false,
+            is_restarting,
+        })
     }
 
     /// Prepares to continue after a disk error: closes the open files, and removes the remains of the last checkpoint
@@ -77,6 +88,14 @@ impl<F: Files> DiskStore<F> {
         }
         self.is_restarting = true;
         Ok(())
+    }
+
+    /// Makes room on a full disk: removes the files that are kept only in case the newest checkpoint is damaged.
+    pub(crate) fn remove_spare_files(&mut self) -> io::Result<()> {
+        let Some(newest) = self.newest_checkpoint.filter(|_| self.is_newest_own) else {
+            return Ok(());
+        };
+        self.remove_older(newest)
     }
 
     /// Stores records after those that were stored before. They are on the disk when this returns.
@@ -140,6 +159,7 @@ impl<F: Files> DiskStore<F> {
         self.files.rename(&unfinished_name(number), &name_of(FileKind::Checkpoint, number))?;
         self.files.sync()?;
         self.remove_older(number)?;
+        self.is_newest_own = true;
         Ok(Some(bytes))
     }
 

@@ -13,7 +13,10 @@ use super::{
     directory::Files,
     head::{FileKind, Head, name_of, parse_file_name},
 };
-use crate::proto::wire::{Frame, MAX_FRAME_BYTES, SnapshotPart};
+use crate::{
+    id::NodeId,
+    proto::wire::{Frame, MAX_FRAME_BYTES, SnapshotPart},
+};
 
 /// How much is read at once.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -142,6 +145,19 @@ pub(crate) fn recover(
         recovered.cuts.extend(reader.damaged_tail()?);
     }
     Ok(recovered)
+}
+
+/// Returns the nodes that have written the checkpoints and journals, the latest first.
+pub(crate) fn writers(files: &impl Files) -> io::Result<Vec<NodeId>> {
+    let mut heads = Vec::new();
+    for name in files.list()? {
+        let mut bytes = [0; Head::BYTES];
+        if parse_file_name(&name).is_some() && files.read(&name)?.read_exact(&mut bytes).is_ok() {
+            heads.extend(Head::decode(&bytes));
+        }
+    }
+    heads.sort_unstable_by_key(|head| std::cmp::Reverse(head.number));
+    Ok(heads.into_iter().map(|head| head.node).collect())
 }
 
 /// Returns the parts of checkpoint `number`, or `None` if its file is damaged or lacks the final part. A damaged end of

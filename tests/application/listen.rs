@@ -53,6 +53,23 @@ async fn a_node_listens_on_addresses_and_on_sockets_of_std_and_of_tokio() {
     serves_an_early_request(server).await;
 }
 
+#[tokio::test]
+async fn the_health_check_is_true_below_a_prefix_unless_the_application_has_its_own() {
+    let node = Place::new("nested").node().min_nodes(2).start().await.unwrap();
+    let nested = Router::new().nest_service("/realtime", node.service());
+    let with_page = nested.clone().fallback(async || axum::response::Html("<p>a page</p>"));
+    let with_own = with_page.clone().route("/healthz", any(async || "my own"));
+    for (app, expected) in [(nested, 503), (with_page, 503), (with_own, 200)] {
+        let server = node.listen("127.0.0.1:0").unwrap().app(app);
+        let addr = server.local_addr();
+        spawn(server.into_future());
+        for _ in 0..2 {
+            assert_eq!(request(addr, "GET", "/healthz", &[], b"").await.status, expected);
+        }
+        assert_eq!(request(addr, "GET", "/livez", &[], b"").await.status, 200);
+    }
+}
+
 /// Goal: many clients can connect at once, also to a socket that the application has opened.
 ///
 /// Method: before the node accepts any client, more connect than fit in the standard library's backlog.

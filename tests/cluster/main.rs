@@ -23,6 +23,8 @@ mod fail_stop;
 mod failover;
 #[cfg(feature = "client")]
 mod first_steps;
+#[cfg(target_os = "linux")]
+mod full_volume;
 mod growth;
 mod leases;
 mod license;

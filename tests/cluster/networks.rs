@@ -10,6 +10,9 @@ const PARTITION: Duration = Duration::from_millis(2_500);
 /// The time limit for nodes to become one cluster again after a partition.
 const HEAL: Duration = Duration::from_secs(2);
 
+/// The arguments of a chat that chooses its address.
+const ANY_ADDRESS: &[&str] = &["--node", "0.0.0.0:5701", "--multicast"];
+
 /// Runs a test in a network of its own, on a thread that runs nothing else.
 #[expect(clippy::disallowed_methods, reason = "a test is not a node")]
 fn on_hosts<F: Future<Output = ()>>(
@@ -82,6 +85,49 @@ fn two_processes_on_each_of_three_hosts_find_each_other_by_multicast() {
         let chats: Vec<_> = chats.iter().collect();
         all_see(&chats, 6, &[Mark::default(); 6], Stamp::now()).await;
         a_message_comes_to_all(&chats).await;
+    });
+}
+
+/// Method: the nodes start with no address, or with that of a bridge. Then the network comes, and later changes.
+#[test]
+#[ignore = "full tier: network namespaces"]
+fn nodes_become_one_cluster_although_their_addresses_come_late_and_change() {
+    on_hosts(3, "late", async |hosts, place| {
+        let mut chats = Vec::new();
+        for host in 0..3 {
+            hosts.drop_address(host);
+            if host > 0 {
+                hosts.add_bridge(host);
+            }
+            chats.push(hosts.chat_at(host, "127.0.0.1:8080", &place, ANY_ADDRESS).await);
+        }
+        let chats: Vec<_> = chats.iter().collect();
+        for first in [0, 10] {
+            let (before, came) = (marks(&chats), Stamp::now());
+            (0..3).for_each(|host| hosts.add_address(host, first + host));
+            println!("one cluster after {:?}", all_see(&chats, 3, &before, came).await);
+            let before = marks(&chats);
+            (0..3).for_each(|host| hosts.drop_address(host));
+            all_see(&chats, 1, &before, came).await;
+        }
+    });
+}
+
+#[test]
+#[ignore = "full tier: network namespaces"]
+fn nodes_that_hear_each_other_and_cannot_link_say_so() {
+    on_hosts(2, "heard", async |hosts, place| {
+        hosts.silence(0, 1);
+        hosts.silence(1, 0);
+        let chats = [0, 1].map(|host| hosts.chat(host, 8080, &place, ANY_ADDRESS));
+        let chats = futures_util::future::join_all(chats).await;
+        for (chat, other) in chats.iter().zip([1, 0]) {
+            let warning = format!("sends beacons, and does not answer at {}", Hosts::ip(other));
+            chat.logs(&warning, Mark::default()).await;
+        }
+        hosts.hear_again(0, 1);
+        hosts.hear_again(1, 0);
+        all_see(&[&chats[0], &chats[1]], 2, &[Mark::default(); 2], Stamp::now()).await;
     });
 }
 

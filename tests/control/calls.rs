@@ -1,7 +1,10 @@
 //! Operators learn why a call has failed, which handler is slow, and what a locked-out or absent user has missed.
 //! They ask one node, and the clients are on another.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{
+    sync::atomic::{AtomicU32, Ordering},
+    time::{Duration, UNIX_EPOCH},
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use exosphere::{Retry, live::*};
@@ -204,6 +207,29 @@ async fn the_slowest_handler_comes_first_with_the_runs_of_all_nodes() {
     assert!(list["items"][0]["p50_us"].as_u64().unwrap() > 188_000, "{list}");
     assert!(!list.to_string().contains("shout"));
     assert_metric(&a, r#"exosphere_call_seconds_count{channel="/builds/{id}",event="search"} 1"#)
+        .await;
+}
+
+#[tokio::test]
+async fn a_call_that_runs_again_counts_once_with_its_retries_and_its_wait() {
+    static RUNS: AtomicU32 = AtomicU32::new(0);
+    let save = async || -> Result {
+        match RUNS.fetch_add(1, Ordering::Relaxed) {
+            0 | 1 => Err(Retry::because("the database restarts").into()),
+            _ => Ok(()),
+        }
+    };
+    let place = Place::new("retried-calls");
+    let builds = Channel::new(anyone).on("save", save);
+    let tower = Tower::start(place.node().mount(App::new().channel("/builds/{id}", builds))).await;
+    assert_eq!(post(&tower, "eva", json!(["save"])).await, 200);
+
+    let save = &shows(&tower, "calls/handlers", "/items/0/calls", 1).await["items"][0];
+    assert_eq!([&save["retries"], &save["failed"]], [2, 0], "{save}");
+    for figure in ["p50_us", "wait_p99_us"] {
+        assert!(save[figure].as_u64().unwrap() > 500_000, "{save}");
+    }
+    assert_metric(&tower, r#"exosphere_call_retries_total{channel="/builds/{id}",event="save"} 2"#)
         .await;
 }
 

@@ -17,6 +17,8 @@ mod console;
 mod explain;
 mod license_mistakes;
 mod licenses;
+#[cfg(feature = "cli")]
+mod members;
 mod metrics;
 mod mounted;
 mod openapi;

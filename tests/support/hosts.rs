@@ -129,6 +129,24 @@ impl Hosts {
         self.home.run(&format!("ip link set port{host} master {}", switch.name()));
     }
 
+    /// Takes a host's address away.
+    pub(crate) fn drop_address(&self, host: usize) {
+        self.hosts[host].run("ip -4 address flush dev cable");
+    }
+
+    /// Gives a host the address that belongs to the number `like`.
+    pub(crate) fn add_address(&self, host: usize, like: usize) {
+        self.hosts[host].run(&format!("ip address add {}/24 dev cable", Self::ip(like)));
+    }
+
+    /// Gives a host a bridge for containers, which has the same address on all hosts.
+    pub(crate) fn add_bridge(&self, host: usize) {
+        self.hosts[host].run("ip link add docker0 type veth peer name container");
+        self.hosts[host].run("ip address add 172.17.0.1/16 dev docker0");
+        self.hosts[host].run("ip link set docker0 up");
+        self.hosts[host].run("ip link set container up");
+    }
+
     /// Drops everything that `from` sends to `to`.
     pub(crate) fn silence(&self, from: usize, to: usize) {
         let ip = Self::ip(to);
@@ -183,10 +201,19 @@ impl Hosts {
 
     /// Starts a chat on a host, and waits until it listens for clients on `port`.
     pub(crate) async fn chat(&self, host: usize, port: u16, place: &Place, more: &[&str]) -> Chat {
-        let http = SocketAddr::from((Self::ip(host), port)).to_string();
+        self.chat_at(host, &SocketAddr::from((Self::ip(host), port)).to_string(), place, more).await
+    }
+
+    pub(crate) async fn chat_at(
+        &self,
+        host: usize,
+        http: &str,
+        place: &Place,
+        more: &[&str],
+    ) -> Chat {
         let (secret, launcher) = (place.secret(), self.hosts[host].launcher());
         let secret = secret.to_str().unwrap();
-        let args = ["--http", &http, "--cluster", place.cluster(), "--secret", secret];
+        let args = ["--http", http, "--cluster", place.cluster(), "--secret", secret];
         let mut chat = Chat::spawn_by(&launcher, place, &[&args, more].concat());
         chat.listening().await;
         chat

@@ -167,3 +167,15 @@ async fn exosphere_js_sees_who_is_present_over_each_transport() {
     let told = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
     assert!(output.status.success(), "{told:?}");
 }
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_page_that_vanishes_behind_a_proxy_leaves_within_a_minute_on_each_transport() {
+    let place = Place::new("presence-vanished");
+    let (_node, addr) = start(&place).await;
+    let args = ["drivers/script/vanished.mjs", &format!("http://{addr}")];
+    let output = support::node_js(&args).output().await.unwrap();
+    let told = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into_owned());
+    println!("{}", told[0]);
+    assert!(output.status.success(), "{told:?}");
+}

@@ -46,6 +46,8 @@ mod excuses;
     allow(dead_code, reason = "some runs need these features")
 )]
 mod faults;
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
+mod honest;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod keys;
 #[cfg(all(feature = "client", feature = "sim"))]

@@ -8,9 +8,9 @@ use thiserror::Error;
 use crate::{
     api::{handler::AnyHandler, websocket::AnyWebSocketHandler},
     base::{CauseLimiter, logging::info},
-    hub::{ChannelKind, PresenceSharing, Times},
+    hub::{CallTotals, ChannelKind, PresenceSharing, Times},
     proto::SmallMap,
-    report::RecentRuns,
+    report::RecentCalls,
 };
 
 /// The handlers of a node, by path template and by name.
@@ -228,13 +228,11 @@ impl RouteTable {
 pub(crate) struct CallCount {
     pub(crate) pattern: Arc<str>,
     pub(crate) event: &'static str,
-    pub(crate) ok: u64,
-    pub(crate) refused: u64,
-    pub(crate) failed: u64,
-    /// The calls that have taken more than a second, whatever their outcome.
+    pub(crate) totals: CallTotals,
+    /// The runs that have taken more than a second, whatever their outcome.
     pub(crate) slow: u64,
     pub(crate) times: Times,
-    pub(crate) recent: RecentRuns,
+    pub(crate) recent: RecentCalls,
 }
 
 /// A route of a node.

@@ -135,6 +135,7 @@ impl Api {
         let value: Option<Value> = answer.body_mut().read_json().ok();
         let detail = value.as_ref().and_then(|problem| problem["detail"].as_str());
         match (&value, detail) {
+            _ if status == StatusCode::NO_CONTENT => Ok(Value::Null),
             (Some(_), _) if status.is_success() => Ok(value.unwrap_or_default()),
             (_, None) => Err(format!(
                 "{endpoint_label} answers {status}, but is not Tower Control: {URL_HINT}"

@@ -16,6 +16,7 @@
 mod api;
 #[path = "../../base/day.rs"]
 mod day;
+mod dismiss;
 mod drain;
 mod license;
 mod proxy;
@@ -101,7 +102,7 @@ enum Command {
     },
     /// Lists the rate, the failures and the latency of each handler in the last five minutes, slowest first.
     Handlers,
-    /// Lists the nodes.
+    /// Lists the nodes, and the members that are missing.
     Members,
     /// Lists the topics.
     Topics {
@@ -155,6 +156,11 @@ enum Command {
         /// How many clients to move to other nodes each second.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         per_second: Option<u32>,
+    },
+    /// Dismisses a missing member that will not return.
+    Dismiss {
+        /// The member's id, its first eight characters, or its address.
+        member: String,
     },
     /// Shows the licence with its state, and the use of its seats.
     License {
@@ -238,6 +244,7 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
         }
         Command::Handlers => (api.get("calls/handlers", &[])?, show::handlers),
         Command::Members => (api.get("cluster", &[])?, show::members),
+        Command::Dismiss { member } => (dismiss::dismiss(&api, member)?, dismiss::dismissed),
         Command::Topics { prefix } => (api.get("topics", &[("prefix", prefix)])?, show::topics),
         Command::Messages { topic, limit } => {
             let path = format!("topics/{}/messages", api::encoded(topic));

@@ -18,7 +18,7 @@ pub(crate) fn items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// Formats the nodes of a cluster, and their warnings.
+/// Formats the nodes of a cluster, its missing members, and the warnings.
 pub(crate) fn members(cluster: &Value) -> String {
     let mut table =
         Table::new(&["node", "address", "state", "sessions", "up", "version", "url", "host"]);
@@ -38,6 +38,11 @@ pub(crate) fn members(cluster: &Value) -> String {
             text(&node["url"]),
             text(&node["host"]),
         ]);
+    }
+    for member in items(&cluster["missing"]) {
+        let at_ms = cluster["at_ms"].as_u64().unwrap_or_default();
+        let missed = duration(at_ms.saturating_sub(member["since_ms"].as_u64().unwrap_or(at_ms)));
+        table.row([text(&member["id"]), text(&member["address"]), format!("missing for {missed}")]);
     }
     table.to_string() + &warnings(items(&cluster["warnings"]))
 }
@@ -134,13 +139,23 @@ pub(crate) fn failed_calls(list: &Value) -> String {
         }
         output += &format!("\nrefusals of this user:\n{refusals}");
     }
-    output + &unanswered(list) + &outdated(list)
+    output + &missing_records(list)
 }
 
 /// Formats a list of handlers.
 pub(crate) fn handlers(list: &Value) -> String {
-    let mut table =
-        Table::new(&["channel", "call", "runs", "runs/s", "refused", "failed", "p50 ms", "p99 ms"]);
+    let mut table = Table::new(&[
+        "channel",
+        "call",
+        "calls",
+        "calls/s",
+        "refused",
+        "failed",
+        "p50 ms",
+        "p99 ms",
+        "retries",
+        "wait p99 ms",
+    ]);
     let millis = |micros: &Value| {
         micros.as_f64().map_or_else(|| "-".to_owned(), |micros| format!("{:.1}", micros / 1e3))
     };
@@ -148,20 +163,30 @@ pub(crate) fn handlers(list: &Value) -> String {
         table.row([
             text(&handler["channel"]),
             text(&handler["name"]),
-            text(&handler["runs"]),
+            text(handler.get("calls").unwrap_or_else(|| &handler["runs"])),
             format!("{:.2}", handler["per_second"].as_f64().unwrap_or_default()),
             text(&handler["refused"]),
             text(&handler["failed"]),
             millis(&handler["p50_us"]),
             millis(&handler["p99_us"]),
+            text(&handler["retries"]),
+            millis(&handler["wait_p99_us"]),
         ]);
     }
-    table.to_string() + &unanswered(list) + &outdated(list)
+    table.to_string() + &missing_records(list)
 }
 
-fn outdated(list: &Value) -> String {
-    let line = |node| format!("node {} is too old to record calls: see its log\n", text(node));
-    items(&list["outdated"]).map(line).collect()
+/// Names each node whose records a list of calls lacks.
+fn missing_records(list: &Value) -> String {
+    let mut output = unanswered(list);
+    for node in items(&list["outdated"]) {
+        output += &format!("node {} is too old to record calls: see its log\n", text(node));
+    }
+    for node in items(&list["gone"]) {
+        output +=
+            &format!("node {} is gone, and its records are missing: see its log\n", text(node));
+    }
+    output
 }
 
 /// Formats Unix milliseconds as a log does.

@@ -26,6 +26,10 @@ impl ClientMachine {
         }
         self.sync_channels(now);
         self.questions.sync_withdrawals();
+        if let Some(topic) = self.inbox.differing_topic.take().filter(|_| !self.node_lacks_channels)
+        {
+            self.questions.report_other_data(&topic);
+        }
         loop {
             match self.poll_frame(now)? {
                 // The handler of an earlier version would take it for a message to the client's own path.

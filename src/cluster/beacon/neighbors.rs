@@ -58,10 +58,10 @@ impl BeaconTap {
     ///
     /// The first of `keys` encrypts outgoing beacons.
     pub(super) fn start(&self, node: NodeId, keys: Vec<Keys>, discovery: DiscoveryHandle) {
-        if keys.is_empty() || discovery.network.is_some() || !has_neighbors(discovery.addr) {
+        if keys.is_empty() || discovery.network.is_some() || !has_neighbors(discovery.addr()) {
             return;
         }
-        match open(discovery.addr) {
+        match open(discovery.addr()) {
             Ok(socket) => {
                 let tasks = discovery.tasks.clone();
                 let neighbors = Neighbors { node, keys, discovery, socket };
@@ -103,7 +103,7 @@ impl Neighbors {
     /// random jitter.
     fn query_neighbors(&self, schedule: &mut BeaconSchedule) {
         let members = self.discovery.members.borrow().clone();
-        for to in neighbors_of(self.discovery.addr) {
+        for to in neighbors_of(self.discovery.addr()) {
             if !members.values().any(|member| *member == to) {
                 self.send(Kind::Query, to);
             }
@@ -133,7 +133,7 @@ impl Neighbors {
     fn send(&self, kind: Kind, to: SocketAddr) {
         let ProtocolRange { min: proto_min, max: proto_max, .. } = ProtocolRange::OURS;
         let beacon =
-            Beacon { kind, node: self.node, addr: self.discovery.addr, proto_min, proto_max };
+            Beacon { kind, node: self.node, addr: self.discovery.addr(), proto_min, proto_max };
         if let Err(error) = self.socket.send_to(&beacon.seal(&self.keys[0]), to) {
             trace!(%error, %to, "beacon not sent");
         }

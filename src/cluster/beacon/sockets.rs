@@ -71,9 +71,12 @@ impl Sockets {
         Ok(Self { group: group_socket, own: own_socket, system: Some(system) })
     }
 
-    /// Updates the sockets to use the machine's current interfaces.
-    pub(super) fn rescan(&mut self) -> io::Result<()> {
-        self.system.as_mut().map_or(Ok(()), System::rescan)
+    /// Updates the sockets to use the machine's current interfaces. Returns true if there is a new one.
+    pub(super) fn rescan(&mut self) -> io::Result<bool> {
+        let Some(system) = &mut self.system else { return Ok(false) };
+        let before = system.joined_interfaces.clone();
+        system.rescan()?;
+        Ok(system.joined_interfaces.iter().any(|addr| !before.contains(addr)))
     }
 
     /// Returns whether there is an interface to send on.

@@ -29,13 +29,12 @@ use crate::{
     proto::wire::ProtocolRange,
 };
 
-/// Starts to send and receive beacons, for `node` at `addr`, until the node ends.
+/// Starts to send and receive beacons, for `node`, until the node ends.
 ///
 /// The first of `keys` encrypts outgoing beacons. The node does not answer queries of members. Without
 /// multicast there are no beacons until a retry succeeds, which is logged.
 pub(super) fn start(
     node: NodeId,
-    addr: SocketAddr,
     keys: Vec<Keys>,
     interfaces: Interfaces,
     discovery: DiscoveryHandle,
@@ -62,7 +61,7 @@ pub(super) fn start(
             Err(_) => reopen(&interfaces, &discovery).await,
         };
         if let Some(sockets) = sockets {
-            BeaconTask::new(node, addr, keys, discovery, sockets).run().await;
+            BeaconTask::new(node, keys, discovery, sockets).run().await;
         }
     });
 }
@@ -84,7 +83,6 @@ async fn reopen(interfaces: &Interfaces, discovery: &DiscoveryHandle) -> Option<
 /// The beacon task of one node.
 struct BeaconTask {
     node: NodeId,
-    addr: SocketAddr,
     keys: Vec<Keys>,
     discovery: DiscoveryHandle,
     sockets: Sockets,
@@ -98,20 +96,13 @@ struct BeaconTask {
 
 impl BeaconTask {
     /// Creates the state of the task that sends and receives the beacons of `node`. Its first beacon is due at once.
-    fn new(
-        node: NodeId,
-        addr: SocketAddr,
-        keys: Vec<Keys>,
-        discovery: DiscoveryHandle,
-        sockets: Sockets,
-    ) -> Self {
+    fn new(node: NodeId, keys: Vec<Keys>, discovery: DiscoveryHandle, sockets: Sockets) -> Self {
         let now = clock::now();
         let pending_replies = PendingReplies::default();
         let schedule = BeaconSchedule::new(now);
         let rescan_at = now + RESCAN_EVERY;
         Self {
             node,
-            addr,
             keys,
             discovery,
             sockets,
@@ -170,8 +161,17 @@ impl BeaconTask {
             let pause = random_below(PendingReplies::LONGEST_PAUSE);
             self.pending_replies.handle_query(beacon.node, from, pause, now);
         }
-        if beacon.kind != Kind::Bye {
-            self.discovery.report_announced(beacon.node, beacon.addr);
+        if beacon.kind == Kind::Bye {
+            return self.discovery.join_status.reachability().handle_bye(beacon.node);
+        }
+        self.discovery.report_announced(beacon.node, beacon.addr);
+        // The node may have chosen its address before its network came.
+        let sender = SocketAddr::new(from.ip(), beacon.addr.port());
+        let likely = if from.ip().is_loopback() { beacon.addr } else { sender };
+        let unlinked_for =
+            self.discovery.join_status.reachability().handle_beacon(beacon.node, likely, now);
+        if likely != beacon.addr && unlinked_for >= LINKS_WITHIN {
+            self.discovery.report_announced(beacon.node, likely);
         }
     }
 
@@ -203,8 +203,12 @@ impl BeaconTask {
     fn send_what_is_due(&mut self, now: Instant) {
         if self.rescan_at <= now {
             self.rescan_at = now + RESCAN_EVERY;
-            if let Err(error) = self.sockets.rescan() {
-                self.discovery.warnings.note(Incident::Multicast, "interfaces", error);
+            match self.sockets.rescan() {
+                Ok(true) => self.schedule = BeaconSchedule::new(now),
+                Ok(false) => {}
+                Err(error) => {
+                    self.discovery.warnings.note(Incident::Multicast, "interfaces", error)
+                }
             }
         }
         while let Some(to) = self.pending_replies.poll_transmit(now) {
@@ -224,9 +228,8 @@ impl BeaconTask {
     }
 
     fn broadcast(&self, kind: Kind) {
-        if let Err(error) = self.sockets.broadcast(&self.sealed(kind)) {
-            self.discovery.warnings.note(Incident::Multicast, "beacon", error);
-        }
+        let sent = self.sockets.broadcast(&self.sealed(kind));
+        self.discovery.warnings.set(Incident::Multicast, "beacon", sent.err());
     }
 
     fn is_alone(&self) -> bool {
@@ -235,7 +238,8 @@ impl BeaconTask {
 
     fn sealed(&self, kind: Kind) -> Vec<u8> {
         let ProtocolRange { min: proto_min, max: proto_max, .. } = ProtocolRange::OURS;
-        Beacon { kind, node: self.node, addr: self.addr, proto_min, proto_max }.seal(&self.keys[0])
+        let addr = self.discovery.addr();
+        Beacon { kind, node: self.node, addr, proto_min, proto_max }.seal(&self.keys[0])
     }
 
     fn poll_timeout(&self) -> Instant {
@@ -248,7 +252,10 @@ impl BeaconTask {
 const BUFFER_BYTES: usize = Beacon::MAX_BYTES + 1;
 
 /// How often the node checks which interfaces there are.
-const RESCAN_EVERY: Duration = Duration::from_secs(30);
+const RESCAN_EVERY: Duration = Duration::from_secs(5);
+
+/// After how long without a link the node also dials the address from which a peer's beacons come.
+const LINKS_WITHIN: Duration = Duration::from_millis(600);
 
 /// How often the node tries to open the sockets, if it could not.
 const REOPEN_EVERY: Duration = Duration::from_secs(5);
@@ -286,7 +293,7 @@ mod tests {
         let tasks = discovery.tasks.clone();
         let addr = ([127, 0, 0, 1], id as u16).into();
         let keys = secrets.iter().map(keys).collect();
-        start(NodeId::from_bits(id), addr, keys, Interfaces::Loopback, discovery);
+        start(NodeId::from_bits(id), keys, Interfaces::Loopback, discovery.at(addr));
         Heard { discoveries, members, tasks }
     }
 
@@ -395,7 +402,7 @@ mod tests {
         let [own, other] = [1, 2].map(NodeId::from_bits);
         let [here, there, far]: [SocketAddr; 3] =
             [([127, 0, 0, 1], 1), ([127, 0, 0, 1], 2), ([192, 0, 2, 1], 2)].map(Into::into);
-        let mut node = BeaconTask::new(own, here, vec![keys(&[1; 32])], discovery, sockets);
+        let mut node = BeaconTask::new(own, vec![keys(&[1; 32])], discovery.at(here), sockets);
         let beacon =
             Beacon { kind: Kind::Announce, node: other, addr: there, proto_min: 1, proto_max: 1 };
         let now = clock::now();
@@ -417,8 +424,7 @@ mod tests {
     #[tokio::test]
     async fn a_node_without_a_secret_sends_no_beacons() {
         let (discovery, mut heard, _members) = DiscoveryHandle::for_tests();
-        let addr = "127.0.0.1:5701".parse().unwrap();
-        start(NodeId::from_bits(1), addr, Vec::new(), Interfaces::Loopback, discovery);
+        start(NodeId::from_bits(1), Vec::new(), Interfaces::Loopback, discovery);
         assert_eq!(heard.recv().await, None, "no beacon task runs");
     }
 
@@ -433,7 +439,7 @@ mod tests {
             let tasks = discovery.tasks.clone();
             let named = Interfaces::Named(vec![interface.to_owned(), "no-such-one".to_owned()]);
             let addr = ([127, 0, 0, 1], id as u16).into();
-            start(NodeId::from_bits(id), addr, vec![keys(&secret)], named, discovery);
+            start(NodeId::from_bits(id), vec![keys(&secret)], named, discovery.at(addr));
             Heard { discoveries, members, tasks }
         };
         let others = Interfaces::All.addrs().unwrap().into_iter().map(|addr| addr.to_string());

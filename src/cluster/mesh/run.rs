@@ -246,7 +246,7 @@ impl MeshTask {
                 tokio::join!(link::run(Arc::clone(&local), greeted, active_id, accept), reporting);
             if link::is_closed_with(&connection, ELSEWHERE) {
                 local.hub.join_status().handle_address_taken(clock::now());
-                local.hub.warnings().note(Incident::SameAddress, "this node", local.addr);
+                local.hub.warnings().note(Incident::SameAddress, "this node", local.address.name());
             }
             local.note_exclusion(&connection, addr);
             let has_timed_out = connection.close_reason() == Some(ConnectionError::TimedOut);
@@ -318,7 +318,7 @@ impl MeshTask {
     /// Updates the members that gossip believes to be alive.
     async fn handle_members(&mut self, mut members: SmallMap<NodeId, SocketAddr>) {
         let own = self.local.hub.id();
-        let own_addr = self.local.addr;
+        let own_addr = self.local.address.name();
         // Any node that had this address before is gone, though the others may not have noticed.
         let former = members.iter().filter(|&(&node, &addr)| node != own && addr == own_addr);
         for node in former.map(|(&node, _)| node).collect::<Vec<_>>() {
@@ -351,11 +351,14 @@ impl MeshTask {
     /// Under the same lock, also records in the core each node that has departed.
     async fn with_core(&mut self, act: impl FnOnce(&mut Core, Instant)) {
         let hub = Arc::clone(&self.local.hub);
-        let departed_nodes: Vec<_> = self.departed_nodes.keys().copied().collect();
+        let departed_nodes = self.departed_nodes.clone();
         let mut updating = std::pin::pin!(hub.with_core_yielding(|core, now| {
             act(core, now);
-            for node in departed_nodes {
+            for (node, (_, departure)) in departed_nodes {
                 core.record_departure(node);
+                if departure == Departure::Left {
+                    core.remove_member(node, now);
+                }
             }
         }));
         loop {
@@ -394,7 +397,9 @@ impl MeshTask {
             for other in before {
                 self.handle_departure(other, Departure::Replaced).await;
             }
-        } else if addr == self.local.addr || before.into_iter().any(|peer| self.peers.has(peer)) {
+        } else if addr == self.local.address.name()
+            || before.into_iter().any(|peer| self.peers.has(peer))
+        {
             self.local.hub.warnings().note(Incident::SameAddress, from, addr);
             connection.close(ELSEWHERE.into(), b"another is there");
             return false;
@@ -451,7 +456,7 @@ impl MeshTask {
     /// Dials a discovered address, unless there is a link to its node already.
     fn handle_discovered(&mut self, discovered: DiscoveredAddress) {
         let is_linked = discovered.node.is_some_and(|node| self.peers.has(node))
-            || self.peers.at(discovered.addr).is_some()
+            || !discovered.is_announced && self.peers.at(discovered.addr).is_some()
             || discovered.node.is_none() && self.peers.has_remote_address(discovered.addr);
         if !is_linked {
             self.dial(discovered);
@@ -461,7 +466,7 @@ impl MeshTask {
     /// Dials an address, as far as its backoff allows.
     fn dial(&mut self, DiscoveredAddress { node, addr, is_announced }: DiscoveredAddress) {
         let own = self.local.hub.id();
-        if node == Some(own) || addr == self.local.addr || !self.may_dial(node, addr) {
+        if node == Some(own) || addr == self.local.address.current() || !self.may_dial(node, addr) {
             return;
         }
         self.dials.sweep(clock::now());
@@ -531,10 +536,10 @@ impl MeshTask {
             self.refuses(node) || now.saturating_duration_since(*since) < DEPARTED_FOR
         });
         self.departed_nodes = departed_nodes;
-        for (node, addr) in self.live_members.clone() {
+        for (node, name) in self.live_members.clone() {
             self.handle_discovered(DiscoveredAddress {
                 node: Some(node),
-                addr,
+                addr: self.address_of(node, name),
                 is_announced: false,
             });
         }
@@ -566,10 +571,12 @@ impl MeshTask {
             !self.departed_nodes.contains_key(node) && !excluding_peers.contains(addr)
         };
         let linked = self.peers.iter().filter(is_member);
-        let nodes: SmallMap<_, _> = linked.chain(live_members).collect();
+        let nodes =
+            linked.chain(live_members).map(|(node, name)| (node, self.address_of(node, name)));
+        let nodes: SmallMap<_, _> = nodes.collect();
         self.report_links(nodes.clone());
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
-        let this = self.describe(self.local.hub.id(), self.local.addr);
+        let this = self.describe(self.local.hub.id(), self.local.address.current());
         let roster = Roster::new(this, members.collect::<Vec<_>>());
         if *self.roster_sender.borrow() == roster {
             return;
@@ -624,6 +631,11 @@ impl MeshTask {
             }
             _ => info!("Members [{members}]: {event}"),
         }
+    }
+
+    /// Returns the address of the member that gossip calls `name`.
+    fn address_of(&self, node: NodeId, name: SocketAddr) -> SocketAddr {
+        self.announcements.get(&node).and_then(|announced| announced.moved_to).unwrap_or(name)
     }
 
     fn describe(&self, node: NodeId, addr: SocketAddr) -> Member {
@@ -715,6 +727,7 @@ impl MeshTask {
             connection.close(ONE_TOO_MANY.into(), b"one node too many");
         }
         self.handle_departure(node, Departure::Died).await;
+        self.with_core(|core, now| core.remove_member(node, now)).await;
     }
 }
 

@@ -29,6 +29,7 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
         .routes(routes!(nodes))
         .routes(routes!(node))
         .routes(routes!(drain))
+        .routes(routes!(dismiss))
         .routes(routes!(whoami))
         .routes(routes!(statistics, set_statistics))
         .routes(routes!(audit))
@@ -106,6 +107,21 @@ async fn drain(
     };
     operator.run("drain", &id, act).await?;
     Ok((StatusCode::ACCEPTED, Json(Begun { status: "draining" })))
+}
+
+/// Dismisses a missing member that will not return, so that no node warns of it or waits for its store.
+#[utoipa::path(post, path = "/api/v1/nodes/{id}/dismiss", tag = "cluster", params(("id" = String, Path, description = "The missing member")),
+    responses((status = 204)))]
+async fn dismiss(operator: Operator, Path(id): Path<String>) -> Result<StatusCode, Problem> {
+    let node = operator.node();
+    let act = async {
+        if member(node, &id).is_ok() {
+            return Err(Problem::conflict("this node is running: drain it instead"));
+        }
+        let is_dismissed = id.parse().is_ok_and(|id| node.dismiss_member(id));
+        if is_dismissed { Ok(()) } else { Err(Problem::missing("missing member")) }
+    };
+    operator.run("dismiss", &id, act).await
 }
 
 /// The operator who asks, and the node that answers.
@@ -218,7 +234,8 @@ async fn audit(
 
 /// Returns the actions of operators on all nodes, oldest first, and the nodes that did not answer.
 pub(in crate::control) async fn audit_entries(node: &Node) -> (Vec<AuditEntry>, Vec<String>) {
-    let (logs, unanswered) = node.gather::<Vec<AuditEntry>>(&OperatorRequest::Audit).await;
+    let (logs, mut unanswered) = node.gather::<Vec<AuditEntry>>(&OperatorRequest::Audit).await;
+    unanswered.extend(node.missing_members().into_iter().map(|member| member.id));
     let mut entries: Vec<_> = logs.into_iter().flatten().collect();
     entries.sort_by_cached_key(audit_position);
     (entries, unanswered)

@@ -36,7 +36,7 @@ export const live = {
   samples: [],
   /** The current rates of each node and link, by id. */
   rates: new Map(),
-  /** Nodes that recently disappeared from the cluster, by id. */
+  /** The members that are missing (`isMissing`), and other nodes that have just disappeared, by id. */
   gone: new Map(),
   who: { role: "read", node: null, version: "" },
 };
@@ -170,6 +170,12 @@ function take(cluster) {
   if (live.samples.length > SAMPLES_KEPT) live.samples.shift();
 }
 
+/** What the page knows of a member that went missing before the page was opened. */
+const UNKNOWN_NODE = { self: false, state: "gone", sessions: 0, uptime_ms: 0, tags: {}, connections: {}, totals: { delivered: 0, published: 0 } };
+
+/** @type {(id: string, cluster: any) => boolean} */
+const isMissing = (id, cluster) => (cluster.missing ?? []).some((member) => member.id === id);
+
 function noteGone(before, cluster, now) {
   const there = new Set(cluster.nodes.map((node) => node.id));
   for (const node of before?.nodes ?? []) {
@@ -177,6 +183,11 @@ function noteGone(before, cluster, now) {
   }
   for (const [id, node] of live.gone) {
     if (there.has(id) || now - node.goneAt > GHOST_MS) live.gone.delete(id);
+    else if (node.isMissing && !isMissing(id, cluster)) live.gone.delete(id);
+  }
+  for (const { id, address, since_ms } of cluster.missing ?? []) {
+    const known = live.gone.get(id) ?? { ...UNKNOWN_NODE, id, address };
+    live.gone.set(id, { ...known, isMissing: true, goneAt: now - Math.max(0, cluster.at_ms - since_ms) });
   }
 }
 

@@ -40,7 +40,9 @@ impl Database {
         let topic = session.path();
         let mut topics = Topics::from_iter(has_state.then(|| topic.clone()));
         loop {
+            let asked_at = clock::now();
             let begun = timeout(BEGIN_WITHIN, self.begin_in_turn(&record, &topics)).await;
+            CurrentCall::with_tally(|tally| tally.add_blocked(clock::now() - asked_at));
             let (_turns, begun) = begun.map_err(|_| self.why_waiting())?;
             let mut lease = match begun {
                 Err(error) if has_code(&error, IS_REPEAT) => {

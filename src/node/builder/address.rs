@@ -4,6 +4,7 @@ use std::{
     io,
     net::{SocketAddr, UdpSocket},
     sync::Arc,
+    time::Duration,
 };
 
 use super::{Builder, StartError};
@@ -62,7 +63,8 @@ impl Builder {
     ///
     /// [`start`](Self::start) does not wait for that. Until then, `/healthz`, clients and backends get 503, and jobs
     /// wait. What your own code publishes stays on this node until it has peers. If the cluster shrinks later, the
-    /// node stays ready, and has the warning `alone`. After a restart it would wait again, so never scale below this size.
+    /// node has the warning `alone`, and stays ready unless it [keeps its minimum](Self::keep_min_nodes). After a restart
+    /// it would wait again, so never scale below this size.
     ///
     /// With the default, a node starts a new cluster after 3 s if discovery works but lists no peers, or within a
     /// minute if the listed peers never answer. It never becomes ready if a seed or the backplane rejects it.
@@ -73,6 +75,28 @@ impl Builder {
     #[doc(alias = "quorum", alias = "min_cluster_size")]
     pub fn min_nodes(mut self, nodes: usize) -> Self {
         self.mesh.min_nodes = nodes;
+        self
+    }
+
+    /// Sets whether [`min_nodes`](Self::min_nodes) also holds after the start. Defaults to false, with which each side of
+    /// a partition goes on.
+    ///
+    /// While a node sees fewer nodes, it sends its clients away, fails `/healthz`, drops its jobs, and begins no call or
+    /// scheduled message. It takes 2 to 6 s to notice that, and a running handler ends by itself. Until then both sides
+    /// may work, so a job still needs its epoch.
+    ///
+    /// Only one side goes on if the minimum is more than half of all nodes, including standbys and the extra nodes of a
+    /// deploy. So it takes three nodes to survive a death. A node of version 0.2.1 or earlier ignores this.
+    #[doc(alias = "split_brain")]
+    pub fn keep_min_nodes(mut self, is_kept: bool) -> Self {
+        self.mesh.keeps_min_nodes = is_kept;
+        self
+    }
+
+    /// Sets after how long the cluster forgets a [missing member](crate::Node::missing_members), for platforms that
+    /// scale down by killing nodes. Defaults to never.
+    pub fn forget_lost_after(mut self, time: Duration) -> Self {
+        self.mesh.forget_lost_after = Some(time);
         self
     }
 
@@ -201,6 +225,8 @@ impl Builder {
     /// 1. the address from which the machine would send to a seed
     /// 2. the address from which it would send to [`Discovery::multicast`](crate::Discovery::multicast)
     /// 3. the first address that is not a loopback address
+    ///
+    /// The node corrects that choice by the route to its first peer, and again whenever the address has left the machine.
     pub fn advertise<Form>(mut self, addr: impl IntoAddress<Form>) -> Self {
         self.mesh.advertise = self.read(addr);
         self

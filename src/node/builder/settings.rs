@@ -51,6 +51,8 @@ const SETTINGS: &[[&str; 4]] = &[
     ["cluster", "seed", "Seeds", "none"],
     ["cluster", "discover", "Discovery", "on this machine, if the address is loopback"],
     ["cluster", "min_nodes", "Nodes before it is ready", "1"],
+    ["cluster", "keep_min_nodes", "Stops below that number", "off"],
+    ["cluster", "forget_lost_after", "Missing members are forgotten after", "never"],
     ["cluster", "backplane", "Backplane", "none"],
     ["cluster", "security", "Security", "a secret of this user on this machine"],
     ["cluster", "max_unlicensed_nodes", "Nodes without a licence", "any number"],
@@ -92,6 +94,8 @@ impl ShownSettings {
             self.add("discover", "the seeds");
         }
         self.set("min_nodes", Some(mesh.min_nodes).filter(|nodes| *nodes > 1));
+        self.set("keep_min_nodes", mesh.keeps_min_nodes.then_some("on"));
+        self.set("forget_lost_after", mesh.forget_lost_after.map(|time| format!("{time:?}")));
         self.set("backplane", &mesh.backplane);
         self.set("security", mesh.security.describe());
         self.set("max_unlicensed_nodes", mesh.licensing.unlicensed);

@@ -23,6 +23,7 @@ pub(super) fn prepare_core(hub: &Hub, retention: Retention, mesh: &MeshConfig) {
     hub.with(|core, now| {
         core.set_calendar(today, now);
         retention.apply(core, now);
+        core.keep_min_nodes(super::MemberSettings::of(mesh).kept_nodes);
         if !mesh.seeds.is_empty() || !mesh.discoveries.is_empty() || mesh.backplane.is_some() {
             core.expect_peers(now);
         }

@@ -1,20 +1,25 @@
 //! Reports on the calls of the whole cluster: which have failed, and how long each handler takes.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, time::Duration};
 
 use serde::de::DeserializeOwned;
 
 use crate::{
     api::reports::{FailedCallList, HandlerList, HandlerReport, MissingNodes},
+    base::clock,
     cluster::AskError,
+    hub::RECENT_FOR,
     id::{NodeId, Principal},
     node::{
         Node,
         operator_requests::{MAX_FAILED_CALLS, OperatorRequest, UNKNOWN_QUESTION},
     },
     proto::SmallMap,
-    report::{CallFilter, FailedCallReport, RecentRuns},
+    report::{CallFilter, FailedCallReport, RecentCalls},
 };
+
+/// For how long the list of failed calls names a node that has stopped.
+const FAILURES_MISSED_FOR: Duration = Duration::from_secs(3_600);
 
 impl Node {
     /// Returns the latest failed calls on all nodes, and the refusals of the user whom `filter` names.
@@ -22,7 +27,8 @@ impl Node {
         let user = filter.principal.as_deref().and_then(|name| Principal::new(name).ok());
         let refusals =
             async { if user.is_some() { self.refusals_of(None, user).await } else { Vec::new() } };
-        let calls = self.gather_lists::<FailedCallReport>(OperatorRequest::FailedCalls(filter));
+        let request = OperatorRequest::FailedCalls(filter);
+        let calls = self.gather_lists::<FailedCallReport>(request, FAILURES_MISSED_FOR);
         let ((calls, missing), mut refusals) = tokio::join!(calls, refusals);
         let calls = calls
             .into_iter()
@@ -34,35 +40,41 @@ impl Node {
         FailedCallList { items, refusals, missing }
     }
 
-    /// Returns the recent runs of each handler on all nodes, the slowest handler first.
+    /// Returns the recent calls of each handler on all nodes, the slowest handler first.
     pub(crate) async fn handler_reports(&self) -> HandlerList {
-        let (answers, missing) = self.gather_lists(OperatorRequest::HandlerRuns).await;
-        let mut sums = SmallMap::<(String, String), RecentRuns>::new();
-        for (_, (channel, name, runs)) in answers {
-            sums.get_or_insert_default((channel, name)).add(&runs);
+        let (answers, missing) = self.gather_lists(OperatorRequest::HandlerRuns, RECENT_FOR).await;
+        let mut sums = SmallMap::<(String, String), RecentCalls>::new();
+        for (_, (channel, name, calls)) in answers {
+            sums.get_or_insert_default((channel, name)).add(&calls);
         }
-        let reports = sums.into_iter().map(|((channel, name), runs)| HandlerReport {
+        let reports = sums.into_iter().map(|((channel, name), calls)| HandlerReport {
             channel,
             name,
-            runs: runs.count(),
-            per_second: runs.per_second,
-            refused: runs.refused,
-            failed: runs.failed,
-            p50_us: runs.percentile_us(50),
-            p99_us: runs.percentile_us(99),
+            calls: calls.count(),
+            retries: calls.retries,
+            runs: calls.count().saturating_add(calls.retries),
+            per_second: calls.per_second,
+            refused: calls.refused,
+            failed: calls.failed,
+            p50_us: calls.percentile_us(&calls.durations_us, 50),
+            p99_us: calls.percentile_us(&calls.durations_us, 99),
+            wait_p99_us: calls.percentile_us(&calls.waits_us, 99),
         });
         let mut items: Vec<_> = reports.collect();
         items.sort_by_key(|handler| Reverse(handler.p99_us));
         HandlerList { items, missing }
     }
 
-    /// Asks all nodes for a list. Returns each item with its node.
+    /// Asks all nodes for a list. Returns each item with its node. A node that has stopped within `span` counts as gone.
     async fn gather_lists<T: DeserializeOwned>(
         &self,
         request: OperatorRequest,
+        span: Duration,
     ) -> (Vec<(NodeId, T)>, MissingNodes) {
         let mut items = Vec::new();
-        let mut missing = MissingNodes::default();
+        let gone = self.inner.hub.read(|core| core.members_gone_within(span, clock::now()));
+        let gone = gone.iter().map(NodeId::to_string).collect();
+        let mut missing = MissingNodes { gone, ..MissingNodes::default() };
         for (node, answer) in self.ask_all::<Vec<T>>(&request).await {
             match answer {
                 Ok(list) => items.extend(list.into_iter().map(|item| (node, item))),

@@ -42,7 +42,9 @@ impl LicenseStore {
     /// Returns the licence store at `path`, if there is a store and the node has a limit.
     pub(in crate::node) fn of(path: Option<PathBuf>, mesh: &Mesh) -> Option<Arc<Self>> {
         let current_licenses = mesh.enforcer()?.lock().saved();
-        Some(Arc::new(Self { path: path?, current_licenses, saved_licenses: Mutex::default() }))
+        let path = path?;
+        store::licenses::reserve(&path);
+        Some(Arc::new(Self { path, current_licenses, saved_licenses: Mutex::default() }))
     }
 
     /// Blocks until the node's current licence data is on the disk.
@@ -66,6 +68,10 @@ impl Node {
     /// Starts the task that saves the cluster's licences in the store, if the node has one.
     pub(super) fn start_saving_licenses(&self, span: Span) {
         let Some(store) = self.inner.license_store.clone() else { return };
+        if let Some(store_writer) = self.inner.hub.store_writer() {
+            let store = Arc::clone(&store);
+            store_writer.also_save(move || store.save());
+        }
         let mut current_licenses = store.current_licenses.clone();
         let tasks = self.inner.hub.tasks().clone();
         self.inner.hub.tasks().spawn(span, async move {

@@ -25,11 +25,15 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// [`InstallError`] says why the licence is invalid, or would never apply.
+    /// [`InstallError`] says why the licence is invalid, would never apply, or is not saved.
     pub fn install_license(&self, token: impl AsRef<[u8]>) -> Result<License, InstallError> {
         let license = self.install_unsaved(token.as_ref())?;
-        self.save_and_record("install a licence", &license);
-        Ok(license)
+        match self.save_and_record("install a licence", &license) {
+            Err(error) if self.inner.license_store.is_some() => {
+                Err(InstallError::NotSaved { reason: error.to_string() })
+            }
+            _ => Ok(license),
+        }
     }
 
     /// Removes the licence with this [id](License::id) from the running cluster, and returns it. The licence that it had
@@ -43,7 +47,7 @@ impl Node {
     /// [`RemoveError`]: the node has no such licence.
     pub fn remove_license(&self, id: &str) -> Result<License, RemoveError> {
         let license = self.remove_unsaved(id)?;
-        self.save_and_record("remove a licence", &license);
+        let _ = self.save_and_record("remove a licence", &license); // It has warned.
         Ok(license)
     }
 
@@ -101,10 +105,11 @@ impl Node {
 
     /// Saves the licences in the store, and writes the application's action `what` on `license` to the audit log. If
     /// saving fails, warns and says so in the entry.
-    fn save_and_record(&self, what: &str, license: &License) {
+    fn save_and_record(&self, what: &str, license: &License) -> io::Result<()> {
         let store = self.inner.license_store.as_ref().ok_or_else(no_store);
         let mut detail = String::new();
-        if let Err(error) = store.and_then(|store| store.save()) {
+        let saved = store.and_then(|store| store.save());
+        if let Err(error) = &saved {
             detail = format!("not saved, because {error}");
             warn!(%error, "the change of licences is not saved: also make it in the nodes' licence file");
         }
@@ -118,6 +123,7 @@ impl Node {
             detail,
             ..AuditEntry::default()
         });
+        saved
     }
 }
 

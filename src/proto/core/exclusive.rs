@@ -170,7 +170,12 @@ impl Core {
             self.exclusives.holder(lease_record.as_ref(), &self.replica, &self.peers, now),
             self.peers.liveness.rank(name),
         );
+        let is_below_minimum = self.is_below_minimum();
         let Some(lease) = self.exclusives.lease(key) else { return };
+        if is_below_minimum {
+            *lease = Lease::default();
+            return self.subscriptions.wait(key);
+        }
         let is_answered = lease
             .pending_request_id()
             .is_some_and(|id| self.peers.have_answered(id, self.replica.applied()));
@@ -178,7 +183,7 @@ impl Core {
         if lease.pending_request_id().is_some() {
             self.exclusives.unanswered.insert(Arc::clone(name));
         }
-        let may_request = !self.leaving && self.may_use_lease(now);
+        let may_request = !self.leaving && self.may_use_lease(now) && !self.holds_duties();
         let is_reading = self.subscriptions.reading_from(key).is_some();
         if matches!(action, LeaseAction::Wait | LeaseAction::Request)
             && (is_reading || holder == LeaseHolder::Other)

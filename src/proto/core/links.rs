@@ -42,6 +42,7 @@ impl Core {
             self.sync.wait_for(Awaited::Peers, now);
         }
         self.sync.handle_link(peer, &have);
+        self.members.handle_link(peer, &self.peers.liveness);
         // The peer needs a snapshot, and its sessions may arrive here before that snapshot is sent.
         if self.peers.tails.has_dropped(MessageId::new(self.id, have.get(self.id))) {
             let known = self.replica.known().clone();
@@ -83,7 +84,8 @@ impl Core {
     pub fn handle_live(&mut self, node: NodeId, now: Instant) {
         self.queues.note_news();
         if node != self.id {
-            if !self.peers.liveness.is_live(node) {
+            let is_new = !self.peers.liveness.is_live(node);
+            if is_new {
                 self.waits.handle_peers_changed(now);
                 let live = self.peers.liveness.live().len();
                 self.sync.minority.handle_found(node, live, self.limits.session_kept, now);
@@ -97,6 +99,9 @@ impl Core {
             self.reinstate_origin(node);
             let is_return_awaited = false; // No peer was lost.
             self.handle_live_peers_changed(is_return_awaited, now);
+            if is_new {
+                self.check_minimum_reached(now);
+            }
             self.sweeps.soon(now);
         }
     }
@@ -184,7 +189,10 @@ impl Core {
                     self.age_loaded_messages(loaded_at, |_| missed, now);
                 }
             }
-            Frame::Goodbye => self.handle_node_lost(peer, Loss::Stopped, now),
+            Frame::Goodbye => {
+                self.handle_node_lost(peer, Loss::Stopped, now);
+                self.remove_member(peer, now);
+            }
             Frame::GracePeriods(periods) => {
                 let grace = self.limits.presence_grace;
                 self.audiences.handle_grace_periods(&periods, &self.replica, grace, now);

@@ -79,7 +79,7 @@ impl Core {
         self.recheck_subscriptions(now);
     }
 
-    fn recheck_subscriptions(&mut self, now: Instant) {
+    pub(super) fn recheck_subscriptions(&mut self, now: Instant) {
         self.check_exclusives(now);
         self.subscriptions.wake_all();
     }
@@ -138,12 +138,6 @@ impl Core {
         let liveness = &self.peers.liveness;
         let is_recent = |&node: &_| !liveness.is_dead_for(node, self.limits.dead_kept, now);
         self.linked_peers() == 0 && (!liveness.is_alone() || liveness.silent.iter().any(is_recent))
-    }
-
-    /// Returns the dead nodes that have not said goodbye.
-    #[cfg(feature = "node")]
-    pub(crate) fn silent_nodes(&self) -> impl Iterator<Item = crate::id::NodeId> {
-        self.peers.liveness.silent.iter().copied()
     }
 
     /// Notes that a dead node will not return. Gossip may report a node's death although the node has said goodbye.

@@ -40,6 +40,14 @@ impl Core {
         }
     }
 
+    /// Returns whether an attachment's client has posted anything since the last call.
+    #[cfg(feature = "node")]
+    pub(crate) fn take_sign_of_life(&mut self, key: AttachmentKey) -> bool {
+        self.attachments
+            .get_mut(key)
+            .is_some_and(|attached| std::mem::take(&mut attached.has_posted))
+    }
+
     /// Names an attachment's series after its session's claim. Returns `None` if the attachment has ended.
     #[cfg(feature = "node")]
     pub(crate) fn begin_series(&mut self, key: AttachmentKey) -> Option<u64> {
@@ -88,6 +96,9 @@ impl Core {
             self.accept_last_calls(post.session, &post.pushes, now);
             return self.posts.answer(poster, Posted::Later, &mut self.peers);
         };
+        if let Some(attached) = self.attachments.get_mut(attachment) {
+            attached.has_posted = true;
+        }
         self.apply_post_confirmation(attachment, &post);
         let key = self.posts.open(poster);
         // The answer waits for each push, and for the end of this function.

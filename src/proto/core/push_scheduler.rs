@@ -49,6 +49,7 @@ impl Core {
     /// - This node is about to leave, so the next owner calls its handler.
     /// - This node does not know yet what other nodes have done for the session. An event follows later.
     /// - An earlier owner's handler is still running a push. An event follows later.
+    /// - This node has too few peers, or an old store has left the push open. An event follows later.
     ///
     /// A handler that receives one push at a time receives them in the order in which the client sent them,
     /// even if another node owned the session for a while. On every node, the handler's operations for this
@@ -239,6 +240,9 @@ impl Core {
         if self.replica.owner(session) != Some(self.id) || self.leaving || is_stopping {
             return false;
         }
+        if self.try_hold_queue(session, queue, now) {
+            return false;
+        }
         self.raise_fence_if_in_doubt(session, now);
         let is_taken = self.running_elsewhere(session).any(|push| self.queue_of(push) == queue);
         let Some(wait) = self.waits.get_mut(session) else { return true };
@@ -286,7 +290,7 @@ impl Core {
     }
 
     /// Reports all open pushes again.
-    fn report_open_pushes(&mut self, session: SessionId) {
+    pub(super) fn report_open_pushes(&mut self, session: SessionId) {
         let inbox = self.replica.inbox(session).into_iter();
         let open = inbox.flat_map(|inbox| inbox.open().map(|push| self.queue_of(push)));
         let mut reported = BTreeSet::new();

@@ -96,6 +96,7 @@ impl Core {
         } else {
             self.follow_acceptance(session, key, now);
         }
+        self.release_queue_for(session, key, now);
         let next = self.replica.applied().get(self.id);
         let recorded = is_duplicate.then(|| self.disk.recorded());
         let key = key.clone();
@@ -301,9 +302,11 @@ impl Core {
         }
     }
 
-    /// Returns whether this node has too few peers for [`Durability::Strict`].
+    /// Returns whether this node has too few peers for [`Durability::Strict`], or for a minimum that it must keep.
     pub fn lacks_peers(&self) -> bool {
-        matches!(self.limits.durability, Durability::Strict(wanted) if self.peers.liveness.live().len() < wanted)
+        let live = self.peers.liveness.live().len();
+        matches!(self.limits.durability, Durability::Strict(wanted) if live < wanted)
+            || self.is_below_minimum()
     }
 
     /// Returns the rules by which this node batches its requests for confirmations.

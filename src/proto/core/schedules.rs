@@ -82,7 +82,10 @@ impl Core {
 
     /// Returns when [`publish_due`](Self::publish_due) has something to do.
     pub(super) fn next_scheduled_message_at(&self) -> Option<Instant> {
-        let is_held = self.restoring.is_some() || self.leaving || self.sync.is_waiting();
+        let is_held = self.restoring.is_some()
+            || self.leaving
+            || self.sync.is_waiting()
+            || self.holds_duties();
         self.schedules.next_due().filter(|_| !is_held)
     }
 

@@ -1,6 +1,6 @@
 //! The announcement of a node to all others: its state, protocol, role, tags and address.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
 use thiserror::Error;
 
@@ -53,6 +53,10 @@ pub struct Announcement {
     pub(crate) page_ports: Vec<u16>,
     /// True while the database of its application answers it. Earlier versions never say so.
     pub(crate) has_database: bool,
+    /// True if it writes its own record as a member. Earlier versions do not.
+    pub(crate) records_itself: bool,
+    /// Its address, if that is no longer the one by which gossip names it.
+    pub(crate) moved_to: Option<SocketAddr>,
     /// The channels of its applications. They never change.
     pub(crate) catalog: Catalog,
 }
@@ -136,6 +140,9 @@ impl Announcement {
     const LOCAL_URL: &str = "local";
     const PAGE_PORTS: &str = "pages";
     const DATABASE: &str = "db";
+    const RECORDS_ITSELF: &str = "member";
+    /// The mesh sets this entry by itself, so it is not among the [`entries`](Self::entries).
+    pub(crate) const MOVED_TO: &str = "at";
 
     /// Returns the names and values of the gossip entries.
     pub(crate) fn entries(&self) -> Vec<(&'static str, String)> {
@@ -149,6 +156,7 @@ impl Announcement {
             (Self::LOCAL_URL, self.local_url.clone().unwrap_or_default()),
             (Self::PAGE_PORTS, self.page_ports.iter().map(|port| format!("{port} ")).collect()),
             (Self::DATABASE, if self.has_database { "up" } else { "" }.to_owned()),
+            (Self::RECORDS_ITSELF, if self.records_itself { "1" } else { "" }.to_owned()),
         ];
         entries.extend(self.catalog.entries());
         entries
@@ -175,6 +183,8 @@ impl Announcement {
             local_url: entry(Self::LOCAL_URL).filter(|url| is_url(url)).map(str::to_owned),
             page_ports: ports.filter_map(|port| port.parse().ok()).collect(),
             has_database: entry(Self::DATABASE) == Some("up"),
+            records_itself: entry(Self::RECORDS_ITSELF) == Some("1"),
+            moved_to: entry(Self::MOVED_TO).and_then(|addr| addr.parse().ok()),
             catalog: Catalog::read(entry),
         }
     }
@@ -196,6 +206,8 @@ mod tests {
             local_url: Some("http://127.0.0.1:8080".into()),
             page_ports: vec![8080, 8081],
             has_database: true,
+            records_itself: true,
+            moved_to: None,
             catalog: Catalog::EMPTY,
         }
     }

@@ -31,6 +31,8 @@ static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     local_url: None,
     page_ports: Vec::new(),
     has_database: false,
+    records_itself: false,
+    moved_to: None,
     catalog: super::catalog::Catalog::EMPTY,
 };
 
@@ -48,6 +50,12 @@ impl Member {
 
     pub(super) fn announcement(&self) -> &Announcement {
         self.announcement.as_deref().unwrap_or(&DEFAULT_ANNOUNCEMENT)
+    }
+
+    /// Returns whether the node writes its own record as a member.
+    #[cfg(feature = "node")]
+    pub(crate) fn records_itself(&self) -> bool {
+        self.announcement().records_itself
     }
 
     /// Returns the node's state.

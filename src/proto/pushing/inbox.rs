@@ -96,6 +96,8 @@ pub struct OpenPush {
     /// This node's run of the push, if this node has begun one.
     pub(crate) runner: Option<Runner>,
     pub(crate) possible_runners: PossibleRunners,
+    /// When this node learned of it, unless a snapshot has brought it.
+    pub(crate) arrived_at: Option<Instant>,
 }
 
 impl OpenPush {
@@ -110,6 +112,7 @@ impl OpenPush {
             events: EarlierEvents::default(),
             runner: None,
             possible_runners: PossibleRunners::new(id.origin),
+            arrived_at: None,
         }
     }
 

@@ -82,6 +82,8 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) holds_fleeting: bool,
     /// The stored pushes that are still to be acknowledged to the client.
     pub(in crate::proto) acknowledged: SmallVec<[StoredPush; 1]>,
+    /// True if the client has posted anything since its stream last asked.
+    pub(in crate::proto) has_posted: bool,
     /// See [`Batch::shows_life`].
     pub(in crate::proto) shows_life: bool,
     /// How many of the client's pushes must be acknowledged once they are stored.
@@ -138,6 +140,7 @@ impl Attachment {
             fleeting: ClientQueue::default(),
             holds_fleeting: false,
             acknowledged: SmallVec::new(),
+            has_posted: false,
             shows_life: false,
             unstored: 0,
             pushed_at: None,

@@ -98,7 +98,8 @@ impl Replica {
     }
 
     /// Opens an accepted push in its session's inbox, unless it is a duplicate.
-    fn apply_push(&mut self, session: SessionId, push: OpenPush, now: Instant) {
+    fn apply_push(&mut self, session: SessionId, mut push: OpenPush, now: Instant) {
+        push.arrived_at = Some(now);
         self.changes.extend(Change::answer_in(session, &push));
         let key = push.key.clone();
         if let Some(known) = self.known_mut(session)

@@ -49,6 +49,8 @@ pub(in crate::proto) struct Origins {
 pub(super) struct Retirements {
     /// The origins that are retired here because the sender has retired them.
     pub(super) done: BTreeSet<NodeId>,
+    /// All origins that the sender has retired.
+    pub(super) by_sender: BTreeSet<NodeId>,
     /// The origins that the sender is yet to retire because another node has, and where their journals end.
     pub(super) pending: Position,
 }
@@ -283,6 +285,7 @@ impl Replica {
             rmp_serde::from_read(&mut encoded).unwrap_or_default();
         self.topics.horizons_mut().merge(&mut encoded);
         let pending = rmp_serde::from_read(encoded).unwrap_or_default();
+        let by_sender = retired.iter().copied().collect();
         let mut new = BTreeSet::new();
         // The oldest may be missing here because they were evicted, and must not push out the latest.
         let max_adopted =
@@ -306,7 +309,7 @@ impl Replica {
                 self.note_active(origin);
             }
         }
-        Retirements { done: new, pending }
+        Retirements { done: new, by_sender, pending }
     }
 
     /// Moves an origin from the active to the retired ones, and forgets the oldest retired ones at the limits.

@@ -16,7 +16,7 @@ use std::{
 
 use super::{Change, Replica, origins::Retirements};
 use crate::{
-    id::{NodeId, SessionId, TopicName},
+    id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
         Dismissal, Entry, InboxMemory, OpenPush, Position, Record, Records, SessionState, Time,
         log::published_keys::KEPT_FOR,
@@ -202,13 +202,15 @@ impl Replica {
             }
             self.records.forgotten_decisions.merge(&forgotten);
         }
-        let is_known = self.known.covers(record.by);
+        let origin = record.by.origin;
+        let was_retired = self.is_retired(origin) && !restoring.retired.done.contains(&origin);
+        let is_known = knew(&self.known, was_retired, record.by);
         // A known record that this node lacks was removed since. Its tombstone may be gone.
         if name.is_empty() || is_known && !self.records.contains(name) {
             return;
         }
         if !is_known {
-            restoring.missed.extend(decision_of(name, record.by.origin));
+            restoring.missed.extend(decision_of(name, origin));
         }
         self.apply_record(name, record);
     }
@@ -243,8 +245,10 @@ impl Replica {
         self.drop_absent(&named, &restoring.view, now);
         if !restoring.records.is_empty() {
             // Earlier versions send no records, not even the unnamed marker record.
-            let view = &restoring.view;
-            let gone = self.records.drop_absent(&restoring.records, |by| view.covers(by));
+            let retired = &restoring.retired.by_sender;
+            let sender_knew =
+                |by: MessageId| knew(&restoring.view, retired.contains(&by.origin), by);
+            let gone = self.records.drop_absent(&restoring.records, sender_knew);
             self.changes.extend(gone.into_iter().map(Change::RecordSet));
         }
         self.applied.merge(&restoring.news);
@@ -387,6 +391,12 @@ impl Replica {
             self.merge_pushes(session, InboxMemory::default(), Vec::new(), view, now);
         }
     }
+}
+
+/// Returns whether a node at `position` knew an operation, whose origin it may have retired. A position names only the
+/// latest retired origins. The journals of earlier ones count as known, or an old store would revive removed records.
+fn knew(position: &Position, is_origin_retired: bool, id: MessageId) -> bool {
+    position.covers(id) || is_origin_retired && position.get(id.origin) == Seq::FIRST
 }
 
 /// Returns the effect of the decision that the record `name` stands for, made by the node `by`: a topic was resumed, or

@@ -24,6 +24,9 @@ pub(in crate::proto) const SCHEDULE: &str = "schedule ";
 /// The name prefix of the records of exclusive subscriptions.
 pub(in crate::proto) const SUBSCRIPTION: &str = "subscription ";
 
+/// The name prefix of the records of members.
+pub(in crate::proto) const MEMBER: &str = "member ";
+
 /// The name prefix of the tombstones by which snapshots carry recent dismissals.
 pub(in crate::proto) const DISMISSAL: &str = "dismissal ";
 

@@ -122,16 +122,21 @@ impl SyncState {
         replica: &Replica,
         now: Instant,
     ) -> Freshness {
-        let has_more = |(&peer, backlog)| liveness.is_live(peer) && lacks_backlog(backlog, replica);
         if self.startup.is_behind() {
             Freshness::Starting
         } else if self.is_waiting() || self.has_unnoticed_pause(now) {
             Freshness::Behind
-        } else if self.stale_until(now).is_some() || self.backlogs.iter().any(has_more) {
+        } else if self.stale_until(now).is_some() || self.lacks_any_backlog(liveness, replica) {
             Freshness::InDoubt
         } else {
             Freshness::Current
         }
+    }
+
+    /// Returns whether the replica lacks a part of a live peer's backlog.
+    pub(crate) fn lacks_any_backlog(&self, liveness: &Liveness, replica: &Replica) -> bool {
+        let mut backlogs = self.backlogs.iter();
+        backlogs.any(|(&peer, backlog)| liveness.is_live(peer) && lacks_backlog(backlog, replica))
     }
 
     /// Returns whether the node was paused, and its peers have not answered since.

@@ -5,7 +5,8 @@ use std::{num::NonZeroU32, time::Duration};
 /// The pace at which a node that [drains](crate::Node::drain) sends its clients to other nodes.
 ///
 /// Each client costs its new node a handshake, so the other nodes must be able to bear the burst.
-/// Defaults to [`Grace`](Self::Grace) of 20 s, which fits into the 30 s that Kubernetes gives a pod.
+/// Defaults to [`Grace`](Self::Grace) of 20 s. Only at that pace, a drain also waits for each running handler of an
+/// `App`, which may take 25 s.
 ///
 /// # Examples
 ///

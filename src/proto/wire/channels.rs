@@ -50,6 +50,9 @@ pub(crate) struct Request {
     /// The keys of calls that must not begin any more.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) withdraw: Vec<String>,
+    /// A topic in which the client has got two runs' different data for one event, and so a gap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) differs: Option<String>,
 }
 
 /// A channel that a client wants.
@@ -257,6 +260,7 @@ mod tests {
             Envelope::Request(Request {
                 subscribe: vec![wanted],
                 unsubscribe: vec!["/b".into()],
+                differs: Some("/c".into()),
                 withdraw: Vec::new(),
             }),
             push(Message::text("two\nlines")),

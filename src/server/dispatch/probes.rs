@@ -18,10 +18,14 @@ use crate::{
 
 /// The path at which load balancers ask whether this node accepts clients, unless the application
 /// has a route there.
-const HEALTH: &str = "/healthz";
+pub(in crate::server) const HEALTH: &str = "/healthz";
 
 /// The path at which a supervisor asks whether this node must be restarted, with the same exception.
-const LIVENESS: &str = "/livez";
+pub(in crate::server) const LIVENESS: &str = "/livez";
+
+/// The extension of a response that is the node's answer to a health check.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::server) struct NodeHealth;
 
 impl Server {
     /// Answers the health checks of load balancers. Returns `None` for any other request.
@@ -31,7 +35,7 @@ impl Server {
     ///
     /// `LIVENESS` succeeds while the node runs and none of its tasks has failed. The other checks succeed only if the
     /// node is ready for clients.
-    pub(super) fn health(&self, parts: &Parts) -> Option<Response<Body>> {
+    pub(in crate::server) fn health(&self, parts: &Parts) -> Option<Response<Body>> {
         let path = parts.uri.path();
         let is_health_check = match (&parts.method, path) {
             (&Method::OPTIONS, "/" | "*") => true,
@@ -43,13 +47,16 @@ impl Server {
         let ok = || responses::text(responses::TEXT_PLAIN, Body::from(Bytes::from_static(b"ok\n")));
         is_health_check.then(|| {
             let tasks = self.hub.tasks();
-            if path == LIVENESS && tasks.failure().is_none() && !tasks.is_cancelled() {
-                ok()
-            } else if let Some(why) = self.hub.why_unready(&self.tasks) {
-                responses::elsewhere(&why)
-            } else {
-                ok()
-            }
+            let mut response =
+                if path == LIVENESS && tasks.failure().is_none() && !tasks.is_cancelled() {
+                    ok()
+                } else if let Some(why) = self.hub.why_unready(&self.tasks) {
+                    responses::elsewhere(&why)
+                } else {
+                    ok()
+                };
+            response.extensions_mut().insert(NodeHealth);
+            response
         })
     }
 

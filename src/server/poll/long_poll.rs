@@ -124,14 +124,14 @@ impl LongPoll {
         };
         let idle_answer = if negotiation.is_stock() { dialect.heartbeat() } else { Bytes::new() };
         let padding = crate::server::stream::padding(negotiation);
-        let heartbeat = negotiation.heartbeat.or(feed.hub().heartbeat());
+        let configured = feed.hub().heartbeat();
         let timeout = match negotiation.heartbeat {
             _ if negotiation.purpose == Purpose::Polling => Duration::ZERO,
             _ if hello.is_some() && !negotiation.paused.is_empty() => PAUSED_HELLO_WITHIN,
             // A postman client may ask for a shorter wait, so that browser tabs that share too few
             // connections can take turns to poll.
-            AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(heartbeat),
-            _ => heartbeat,
+            AskedHeartbeat::Every(asked) if negotiation.postman => asked.min(configured),
+            asked => asked.or(configured),
         };
         debug!(?dialect, greeted = greeting.is_some(), "poll received");
         feed.hub().counters().park();

@@ -36,6 +36,8 @@ pub(crate) struct Negotiation {
     pub(crate) postman: bool,
     /// True if a postman client wants a frame before the close of its WebSocket, to know that the node has closed it.
     pub(crate) closes: bool,
+    /// True if a postman client answers each heartbeat of its stream with a post.
+    pub(crate) answers_heartbeats: bool,
     /// True if a postman client wants long frames of its WebSocket in parts.
     pub(crate) parts: bool,
     /// What a postman client wants to confirm late, so that its WebSocket carries fewer marks.
@@ -105,6 +107,7 @@ impl Negotiation {
                 Some(_) => return Err(NegotiationError::Postman),
             },
             closes: parameters.has(name::CLOSES),
+            answers_heartbeats: parameters.has(name::ALIVE),
             parts: parameters.has(name::PARTS),
             patience: Patience::of(parameters),
             location: None,
@@ -335,6 +338,7 @@ fn paused_topics(parameters: Parameters<'_>) -> Option<Box<[TopicName]>> {
 
 /// The names of the parameters, in lower case.
 pub(crate) mod name {
+    pub(crate) const ALIVE: &str = "x-exosphere-alive";
     pub(crate) const CALLBACK: &str = "jsonptransport";
     pub(crate) const CLOSES: &str = "x-exosphere-closes";
     pub(crate) const CLUSTER: &str = "x-exosphere-cluster";
@@ -471,13 +475,11 @@ impl AskedHeartbeat {
         }
     }
 
-    /// Returns the heartbeat interval of a WebSocket or a stream. That of a postman client may be shorter than
-    /// `configured`, so that a proxy can soon tell an idle node from a frozen one.
+    /// Returns the heartbeat interval of a WebSocket or a stream. That of a postman client is never longer than
+    /// `configured`. It may be shorter, so that a proxy can soon tell an idle node from a frozen one.
     pub(crate) fn interval(self, configured: Duration, is_postman: bool) -> Duration {
         match self {
-            Self::Every(asked) if is_postman && asked < configured => {
-                asked.max(Self::MIN_INTERVAL).min(configured)
-            }
+            Self::Every(asked) if is_postman => asked.max(Self::MIN_INTERVAL).min(configured),
             _ => self.or(configured),
         }
     }
@@ -507,6 +509,7 @@ mod tests {
         let expected = Negotiation {
             paused: Box::default(),
             accepts_events: false,
+            answers_heartbeats: false,
             parts: false,
             patience: Patience::None,
             location: None,

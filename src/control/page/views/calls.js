@@ -9,12 +9,14 @@ import { badge, field, figure, head, nodeLink, panel, poll, settled, table, user
  * @typedef {object} Handler
  * @property {string} channel
  * @property {string} name
- * @property {number} runs
+ * @property {number} calls
+ * @property {number} retries
  * @property {number} per_second
  * @property {number} refused
  * @property {number} failed
  * @property {?number} p50_us
  * @property {?number} p99_us
+ * @property {?number} wait_p99_us
  */
 
 /** The API's filters of failed calls, and their labels. */
@@ -74,25 +76,27 @@ export function failedCalls(signal, filter, filters) {
  * @param {AbortSignal} signal
  */
 function handlers(signal) {
-  const figures = ["Runs per second", "Refused", "Failed", "Slowest p99"].map((name) => figure(name));
-  const [runs, refused, failed, slowest] = figures;
+  const figures = ["Calls per second", "Refused", "Failed", "Slowest p99"].map((name) => figure(name));
+  const [all, refused, failed, slowest] = figures;
   const list = table("List of handlers", [
     { name: "Call", text: (it) => it.name, kind: "name" },
     { name: "Channel", text: (it) => it.channel, kind: "name" },
-    { name: "Runs", text: (it) => number(it.runs), kind: "num" },
+    { name: "Calls", text: (it) => number(it.calls), kind: "num" },
     { name: "Per second", text: (it) => perSecond(it.per_second), kind: "num" },
     { name: "Refused", text: (it) => number(it.refused), kind: "num" },
     { name: "Failed", text: (it) => it.failed, draw: (it) => failureCount(it.failed), kind: "num" },
     { name: "p50", text: (it) => latency(it.p50_us), kind: "num" },
     { name: "p99", text: (it) => latency(it.p99_us), kind: "num" },
+    { name: "Retries", text: (it) => number(it.retries), kind: "num" },
+    { name: "Waiting, p99", text: (it) => latency(it.wait_p99_us), kind: "num" },
   ], (it) => `${it.channel} ${it.name}`, { empty: "No channel has a handler.", cards: true });
-  const own = panel("Handlers", { note: "The last five minutes on all nodes, slowest first" }, list.element);
+  const own = panel("Handlers", { note: "From arrival to answer, in the last five minutes on all nodes, slowest first" }, list.element);
   poll(signal, own, () => get(path("calls", "handlers"), signal), (told) => {
     /** @type {Handler[]} */
     const items = told.items;
     const sum = (/** @type {string} */ name) => items.reduce((total, it) => total + it[name], 0);
-    const first = items.find((it) => it.runs > 0);
-    runs.update(perSecond(sum("per_second")), `${number(sum("runs"))} in five minutes`);
+    const first = items.find((it) => it.calls > 0);
+    all.update(perSecond(sum("per_second")), `${number(sum("calls"))} in five minutes`);
     refused.update(number(sum("refused")), "by handlers");
     failed.update(number(sum("failed")), "errors, panics, timeouts", sum("failed") > 0 ? "bad" : null);
     slowest.update(latency(first?.p99_us), first?.name, first?.p99_us >= SLOW_US ? "warn" : null);
@@ -104,12 +108,13 @@ function handlers(signal) {
 
 /**
  * @param {ReturnType<typeof panel>} where
- * @param {{ unanswered: string[], outdated: string[] }} told
+ * @param {{ unanswered: string[], outdated: string[], gone: string[] }} told
  */
-function warnOfMissingNodes(where, { unanswered, outdated }) {
+function warnOfMissingNodes(where, { unanswered, outdated, gone }) {
   const reasons = [
     ...unanswered.map((node) => `no answer from ${short(node)}`),
     ...outdated.map((node) => `${short(node)} is too old to record calls`),
+    ...gone.map((node) => `${short(node)} is gone with its records`),
   ];
   if (reasons.length > 0) where.notice(`The list is incomplete: ${reasons.join(", ")}.`, "warn");
 }

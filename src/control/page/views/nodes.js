@@ -19,7 +19,7 @@ function everyNode() {
 }
 
 function stateOf(node) {
-  if (live.gone.has(node.id)) return "gone";
+  if (live.gone.has(node.id)) return live.gone.get(node.id).isMissing ? "missing" : "gone";
   return node.answered === false ? "silent" : node.state;
 }
 
@@ -43,7 +43,9 @@ export function nodes({ signal }) {
     if (live.cluster === null) return;
     list.update(everyNode());
     const silent = live.cluster.unanswered;
-    it.notice(silent.length === 0 ? null : `No answer from ${silent.map(short).join(", ")}.`, "warn");
+    const missing = live.cluster.missing.map(({ id, address }) => `${short(id)} at ${address} is missing: start it again, or open it to dismiss it.`);
+    const notices = [...(silent.length === 0 ? [] : [`No answer from ${silent.map(short).join(", ")}.`]), ...missing.map((text) => `Node ${text}`)];
+    it.notice(notices.join(" ") || null, "warn");
     say(note, plural(live.cluster.nodes.length, "node"));
   };
   watch(signal, update);
@@ -78,9 +80,9 @@ export function node({ signal, id }) {
     const it = everyNode().find((other) => other.id === id);
     if (it === undefined) return;
     const state = stateOf(it);
-    gone.hidden = state !== "gone";
-    say(gone, "This node is gone. The page shows its last report.");
-    figures.state.update(words(state), [it.host, it.self ? "serves this page" : it.address].filter(Boolean).join(", "), { active: "good", gone: "bad", silent: "bad" }[state] ?? "warn");
+    gone.hidden = !live.gone.has(id);
+    say(gone, state === "missing" ? "This node has gone without a drain. It is missing until it is back, replaced or dismissed." : "This node is gone. The page shows its last report.");
+    figures.state.update(words(state), [it.host, it.self ? "serves this page" : it.address].filter(Boolean).join(", "), { active: "good", gone: "bad", missing: "bad", silent: "bad" }[state] ?? "warn");
     figures.sessions.update(number(it.sessions), it.role ?? "");
     const delivered = live.rates.get(id)?.delivered ?? 0;
     figures.delivered.update(rate(delivered), `${number(it.totals.delivered)} total`);
@@ -93,7 +95,7 @@ export function node({ signal, id }) {
     links.update((live.cluster?.links ?? []).filter((way) => way.from === id || way.to === id));
     if (seen.drawn !== state) {
       seen.drawn = state;
-      fill(tools, state === "active" || state === "standby" ? drain(id) : null);
+      fill(tools, state === "active" || state === "standby" ? drain(id) : state === "missing" ? dismiss(id) : null);
     }
   };
   watch(signal, (what) => what === "cluster" && update());
@@ -116,6 +118,20 @@ function drain(id) {
       says: ["The node stops accepting clients, moves its clients to other nodes, finishes replication, and leaves the cluster.", "Sessions continue on other nodes. A drain cannot be cancelled: to bring the node back, restart its process."],
       action: "Drain this node",
       done: `Node ${short(id)} is draining`,
+    },
+  });
+}
+
+/** @param {string} id */
+function dismiss(id) {
+  return act("Dismiss", "admin", () => post(path("nodes", id, "dismiss")), {
+    class: "danger quiet",
+    then: () => (location.hash = "#/nodes"),
+    confirm: {
+      title: `Dismiss node ${short(id)}?`,
+      says: ["The cluster stops warning of this node, and no longer waits for its store.", "If the node does come back, it joins again."],
+      action: "Dismiss this node",
+      done: `Node ${short(id)} is dismissed`,
     },
   });
 }

@@ -1,12 +1,13 @@
 // The whole cluster at a glance.
 
+import { get, path } from "../api.js";
 import { shares, sparkline } from "../chart.js";
 import { h } from "../dom.js";
 import { feed, kindOf } from "../events.js";
 import { brief, bytes, number, plural, rate, roundTrip, short, transportsInUse } from "../format.js";
 import { ledger } from "../ledger.js";
 import { connections, linkKey, live, sum, watch } from "../live.js";
-import { figure, head, nodeLink, panel, showOnce, table } from "../parts.js";
+import { figure, head, nodeLink, panel, poll, showOnce, table } from "../parts.js";
 import { picture } from "../picture.js";
 import { notices } from "../warnings.js";
 
@@ -21,6 +22,7 @@ export function overview({ signal }) {
     published: figure("Published/s", { line: lines.published.element }),
     delivered: figure("Delivered/s", { line: lines.delivered.element }),
     pending: figure("Pending", { line: lines.pending.element }),
+    failed: figure("Failed calls"),
     unaccounted: figure("Unaccounted", { kind: "promise" }),
   };
   const sky = picture(signal);
@@ -42,6 +44,7 @@ export function overview({ signal }) {
     by.update(transportsInUse(connections(live.cluster)), number);
     links.update(live.cluster.links);
   };
+  poll(signal, null, () => get(path("calls", "handlers"), signal), (told) => showFailedCalls(figures.failed, told), 5_000);
   let due = false;
   const soon = () => {
     if (due) return;
@@ -68,13 +71,25 @@ export function overview({ signal }) {
   return { title: "Overview", element };
 }
 
+/**
+ * @param {ReturnType<typeof figure>} failed
+ * @param {{ items: import("./calls.js").Handler[], unanswered: string[], outdated: string[], gone: string[] }} told
+ */
+function showFailedCalls(failed, { items, unanswered, outdated, gone }) {
+  const count = sum(items, (handler) => handler.failed);
+  const worst = items.reduce((most, handler) => (handler.failed > most.failed ? handler : most), items[0]);
+  const isPartial = unanswered.length + outdated.length + gone.length > 0;
+  const span = isPartial ? "in 5 min, on some nodes" : "in five minutes";
+  failed.update(number(count), count > 0 ? `${span}, most in ${worst.name}` : span, count > 0 ? "bad" : null);
+}
+
 function showFigures(figures) {
-  const { nodes, unanswered, sessions, topics, accounting } = live.cluster;
+  const { nodes, missing, unanswered, sessions, topics, accounting } = live.cluster;
   const rates = live.rates.get("cluster") ?? {};
   const odd = nodes.filter((node) => node.state && node.state !== "active");
-  const gone = live.gone.size;
-  const state = gone > 0 || unanswered.length > 0 ? "bad" : odd.length > 0 ? "warn" : "good";
-  const news = [gone > 0 ? `${gone} gone` : null, unanswered.length > 0 ? `${unanswered.length} not responding` : null, ...odd.map((node) => `${short(node.id)} ${node.state}`)].filter(Boolean);
+  const gone = live.gone.size - missing.length;
+  const state = missing.length > 0 || unanswered.length > 0 ? "bad" : gone > 0 || odd.length > 0 ? "warn" : "good";
+  const news = [missing.length > 0 ? `${missing.length} missing` : null, gone > 0 ? `${gone} gone` : null, unanswered.length > 0 ? `${unanswered.length} not responding` : null, ...odd.map((node) => `${short(node.id)} ${node.state}`)].filter(Boolean);
   figures.nodes.update(number(nodes.length), news.length > 0 ? news.join(", ") : "all up", state);
   figures.sessions.update(brief(sessions), `in ${plural(topics, "topic")}`);
   figures.published.update(rate(rates.published), `${brief(accounting.accepted)} total`);

@@ -2,7 +2,8 @@
 
 import { get, path } from "../api.js";
 import { h } from "../dom.js";
-import { number, time, words } from "../format.js";
+import { number, short, time, words } from "../format.js";
+import { live } from "../live.js";
 import { nodeLink, panel, poll, showOnce, userLink } from "../parts.js";
 
 /** How many of the latest refusals are listed. */
@@ -20,7 +21,8 @@ const LISTED = 20;
  */
 export function refusalsPanel(signal) {
   const own = panel("Refused and slowed clients", { note: "Since each node started" });
-  poll(signal, own, read, (/** @type {{ counts: Count[], latest: Refusal[] }} */ told) => {
+  poll(signal, own, read, (/** @type {{ counts: Count[], latest: Refusal[], lacking: string[] }} */ told) => {
+    if (told.lacking.length > 0) own.notice(`The list is incomplete: no answer from ${told.lacking.map(short).join(", ")}.`, "warn");
     showOnce(own.body, told, () => (told.counts.length === 0 ? h("p", { class: "empty" }, "No client was refused or slowed.") : h("div", {}, counted(told.counts), latest(told.latest))));
   });
   return own.element;
@@ -29,11 +31,12 @@ export function refusalsPanel(signal) {
 /**
  * Adds up what all nodes report.
  * @param {AbortSignal} signal
- * @returns {Promise<{ counts: Count[], latest: Refusal[] }>}
+ * @returns {Promise<{ counts: Count[], latest: Refusal[], lacking: string[] }>}
  */
 async function read(signal) {
-  /** @type {{ refusals?: Count[], recent_refusals?: Refusal[] }[]} */
-  const nodes = (await get(path("nodes"), signal)).items;
+  /** @type {{ items: { refusals?: Count[], recent_refusals?: Refusal[] }[], unanswered: string[] }} */
+  const { items: nodes, unanswered } = await get(path("nodes"), signal);
+  const lacking = [...unanswered, ...(live.cluster?.vanished ?? [])];
   /** @type {Map<string, Count>} */
   const sums = new Map();
   for (const count of nodes.flatMap((node) => node.refusals ?? [])) {
@@ -41,7 +44,7 @@ async function read(signal) {
     sums.set(key, { ...count, total: count.total + (sums.get(key)?.total ?? 0) });
   }
   const recent = nodes.flatMap((node) => node.recent_refusals ?? []);
-  return { counts: [...sums.values()].sort((a, b) => b.total - a.total), latest: recent.sort((a, b) => b.at_ms - a.at_ms).slice(0, LISTED) };
+  return { counts: [...sums.values()].sort((a, b) => b.total - a.total), latest: recent.sort((a, b) => b.at_ms - a.at_ms).slice(0, LISTED), lacking };
 }
 
 /**

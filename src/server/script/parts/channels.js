@@ -51,6 +51,7 @@ export class Channels {
   /** @type {WeakMap<Channel, number>} When each channel was last in a request. */
   #askedAt = new WeakMap();
   #isBusy = false;
+  #isReporting = false;
   /** How many requests in a row have had no answer. */
   #failures = 0;
   #retry = undefined;
@@ -149,6 +150,17 @@ export class Channels {
   /** @type {(keys: string[]) => Promise<unknown>} Resolves once each of these calls has begun, or never will. */
   withdraw(keys) {
     return this.#askNode({ withdraw: keys }, WITHDRAWAL_TIMEOUT_MS);
+  }
+
+  /**
+   * Lets the node warn of a gap that only this client has seen: two runs of a handler have sent it different data.
+   * @param {string} topic
+   */
+  reportOtherData(topic) {
+    if (this.#isReporting || this.#postman.lacksChannels) return;
+    this.#isReporting = true;
+    const done = () => (this.#isReporting = false);
+    this.#askNode({ differs: topic }, REQUEST_TIMEOUT_MS).then(done, done);
   }
 
   /**

@@ -295,7 +295,10 @@ export class Listener {
     const { id, topic, cause, history = false } = frame;
     // An earlier page load may have had the last value, so its id does not make it a duplicate.
     const isNew = frame.isLastValue ? this.duplicates.isLatest(frame) : this.duplicates.isNew(frame);
-    if (!isNew && this.duplicates.hasOtherData(frame)) return this.emit("onGap", { topic, from: "", to: "" });
+    if (!isNew && this.duplicates.hasOtherData(frame)) {
+      this.#postman.channels.reportOtherData(topic);
+      return this.emit("onGap", { topic, from: "", to: "" });
+    }
     if (!isNew || (this.name === null && this.#postman.tryAnswer(frame))) return undefined;
     const info = { id, topic, cause, ...orderOf(frame), ...(this.name !== null && { history }) };
     const waits = this.#decode(frame, (message, raw) => this.#call("onMessage", [message, info], raw));

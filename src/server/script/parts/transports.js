@@ -31,6 +31,8 @@ const WEBSOCKET_PROBE_TIMEOUT_MS = 10_000;
 const RECEIVING_MS = 3000;
 // How often a client sends a heartbeat while the node's pings are stuck behind a download.
 const CLIENT_HEARTBEAT_MS = 10_000;
+// A POST that says nothing, to nodes of all versions.
+const NO_CONFIRMATION = '{"confirm":0}';
 
 /**
  * @typedef {object} ConnectionLoss Why a connection or an attempt has ended.
@@ -216,6 +218,7 @@ class HttpConnection {
   #fleeting = new Map();
   #isPostingFleeting = false;
   #openedAt = now();
+  #heartbeatSentAt = now();
   /** When the last new session began, the pause after it, and whether that is still due. */
   #restart = { at: -Infinity, pauseMs: 0, isDue: false };
   /** Twice the duration of the last short POST. `authenticate` and the guards run for each POST. */
@@ -340,6 +343,7 @@ class HttpConnection {
     const url = this.#url({
       "X-Atmosphere-Transport": transport,
       "X-Exosphere-Paused": isNextPoll ? this.#hooks.pausedList() : null,
+      ...(transport === "sse" && { "X-Exosphere-Alive": 1 }),
       ...(isContended && { "X-Heartbeat-Server": TURN_S }),
       ...(this.#wasAborted && { "X-Exosphere-Series": null }),
     });
@@ -351,7 +355,7 @@ class HttpConnection {
       token,
       onHeaders,
       signal: this.#listening.signal,
-      onPiece: (piece) => (frames += this.#read(piece)),
+      onPiece: (piece) => (frames += this.#read(piece, transport === "sse")),
     });
     this.#partialLine = "";
     if (!answer.ok || this.#isClosed) return answer;
@@ -406,8 +410,11 @@ class HttpConnection {
     return this.#address({ "X-Exosphere-Series": this.#series && `${this.#series}.${this.#answeredPolls}`, ...query });
   }
 
-  /** @type {(piece: string) => number} Passes each complete `data:` line on as one frame. Returns how many there were. */
-  #read(piece) {
+  /**
+   * Passes each complete `data:` line on as one frame. Returns how many there were.
+   * @type {(piece: string, isStream: boolean) => number}
+   */
+  #read(piece, isStream) {
     if (this.#isClosed) return 0;
     const lines = piece.split("\n");
     lines[0] = this.#partialLine + lines[0];
@@ -416,7 +423,20 @@ class HttpConnection {
     const events = lines.filter((line) => line.startsWith("data:"));
     for (const event of events) if (!this.#isClosed) this.#hooks.receive(event.slice(5));
     if (this.#partialLine.startsWith("data:")) this.#hooks.progress.advance();
+    // The node's heartbeat is a comment, and may be stuck behind a download.
+    const isOverdue = this.#hooks.progress.isBusy && now() - this.#heartbeatSentAt > CLIENT_HEARTBEAT_MS;
+    if (isStream && (isOverdue || lines.some((line) => line.startsWith(":")))) this.#answerHeartbeat();
     return events.length;
+  }
+
+  /** Shows the node that the client is alive. A proxy would hide that it has vanished. */
+  #answerHeartbeat() {
+    if (this.#isClosed) return;
+    this.#heartbeatSentAt = now();
+    // A long upload must not delay the answer.
+    if (this.#posting !== null) return void this.#postBody(NO_CONFIRMATION, true);
+    this.#confirmation ??= { text: NO_CONFIRMATION };
+    this.#post();
   }
 
   /** @param {ConnectionLoss} loss */

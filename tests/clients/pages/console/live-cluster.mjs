@@ -167,7 +167,7 @@ async function drive(browser, crowd) {
     await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=active]").length === 3);
     const began = performance.now();
     process.kill(Number(pidB), "SIGKILL");
-    await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=gone], .planet-node[data-state=silent]").length === 1, null, { polling: 20 });
+    await page.waitForFunction(() => document.querySelectorAll(".planet-node:is([data-state=gone], [data-state=missing], [data-state=silent])").length === 1, null, { polling: 20 });
     lostMs = Math.round(performance.now() - began);
     check(lostMs <= LOST_MS, `it took ${lostMs} ms`);
     await page.screenshot({ path: path.join(shots, "lost.png") });
@@ -187,11 +187,23 @@ async function drive(browser, crowd) {
     await page.screenshot({ path: path.join(shots, "cut-off.png") });
   });
   await step("the last node keeps its name, and labels say only what applies", () => checkLabels((page = survivor)));
+  await step("a page that is opened later shows the missing nodes, and dismisses one", async () => {
+    page = await open(controlA, { viewport: SIZES.desktop, colorScheme: "light" });
+    await page.getByText("2 missing").waitFor();
+    await page.screenshot({ path: path.join(shots, "missing.png") });
+    const [{ id }] = (await ask(controlA, "cluster")).missing;
+    await page.evaluate((id) => (location.hash = `#/nodes/${id}`), id);
+    await page.getByRole("button", { name: "Dismiss", exact: true }).click();
+    await page.getByRole("button", { name: "Dismiss this node" }).click();
+    await page.waitForURL(/#\/nodes$/);
+    await page.screenshot({ path: path.join(shots, "dismissed.png") });
+    assert.equal((await ask(controlA, "cluster")).missing.length, 1);
+  });
   return { steps, clients: CLIENTS, heard: crowd.heard, lostMs };
 }
 
 async function checkLabels(page) {
-  await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=gone]").length === 2);
+  await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=missing]").length === 2);
   const { id } = (await ask(controlA, "cluster")).nodes.find((node) => node.self);
   assert.equal(await page.getByText("(this one)").textContent(), `${id.slice(0, 8)} (this one)`);
   assert.doesNotMatch(await page.textContent("#whoami"), /admin.*admin/);

@@ -1,0 +1,158 @@
+//! The calls, jobs and timers that a node holds back: during a [`Hold`], and below a lasting minimum of nodes.
+#![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has members"))]
+
+use std::time::Instant;
+
+use super::Core;
+use crate::{
+    id::{PushKey, SessionId},
+    proto::{
+        OpenPush, PushQueue,
+        membership::hold::{Hold, giving_up_of},
+        replication::sync_state::Awaited,
+    },
+};
+
+impl Core {
+    /// Sets the number of nodes below which this one begins no work.
+    pub(crate) fn keep_min_nodes(&mut self, nodes: usize) {
+        self.min_peers = nodes.saturating_sub(1);
+    }
+
+    /// Returns whether this node sees fewer nodes than it must keep.
+    pub(crate) fn is_below_minimum(&self) -> bool {
+        self.peers.liveness.live().len() < self.min_peers
+    }
+
+    /// Returns whether an open call must be dropped, because a store has brought it that may be outdated.
+    pub(crate) fn is_call_stale(&self, session: SessionId, key: &PushKey, now: Instant) -> bool {
+        self.is_inherited(session, key)
+            && self.replica.inbox(session).is_some_and(|inbox| inbox.has(&giving_up_of(key), now))
+    }
+
+    /// Returns since when a call, a job or a timer may have waited for members that are unaccounted for.
+    pub(crate) fn holds_work_since(&self, now: Instant) -> Option<Instant> {
+        let has_work = !self.held_sessions.is_empty()
+            || self.exclusives.has_waiting()
+            || self.schedules.next_due().is_some_and(|due| due <= now);
+        self.hold.as_ref().filter(|_| has_work)?.lasting_since(now)
+    }
+
+    /// Returns whether this node must not begin a job or publish a scheduled message.
+    pub(super) fn holds_duties(&self) -> bool {
+        self.hold.is_some() || self.is_below_minimum()
+    }
+
+    /// Returns whether the next push of a queue must wait. Its session is reported again once it may run.
+    pub(super) fn try_hold_queue(
+        &mut self,
+        session: SessionId,
+        queue: PushQueue,
+        now: Instant,
+    ) -> bool {
+        if !self.holds_duties() {
+            return false;
+        }
+        let must_wait = self.is_below_minimum()
+            || self.held_pushes(session, now).any(|push| self.queue_of(push) == queue);
+        if must_wait {
+            self.held_sessions.insert(session);
+        }
+        must_wait
+    }
+
+    /// Handles a push that a client has just sent. If it is held, it may run now. The held ones before it in its queue
+    /// are given up, because they must not run after it.
+    pub(super) fn release_queue_for(&mut self, session: SessionId, key: &PushKey, now: Instant) {
+        let Some(hold) = &mut self.hold else { return };
+        let Some(sent) = self.replica.open_push(session, key) else { return };
+        if !self.members.has_seen(sent.id.origin, &self.peers.liveness) {
+            hold.handle_resent(session, key);
+        }
+        let queue = self.queue_of(sent);
+        let held = self.held_pushes(session, now).filter(|push| self.queue_of(push) == queue);
+        let held: Vec<_> = held.map(|push| push.key.clone()).collect();
+        let inbox = self.replica.inbox(session).into_iter().flat_map(|inbox| inbox.open());
+        let earlier = inbox.map(|push| &push.key).take_while(|earlier| *earlier != key);
+        let stale: Vec<_> = earlier.filter(|key| held.contains(key)).map(giving_up_of).collect();
+        for key in stale {
+            self.note_push(session, &key, now);
+        }
+        if self.held_sessions.remove(&session) {
+            self.report_open_pushes(session);
+        }
+    }
+
+    pub(super) fn begin_hold_if_due(&mut self, now: Instant) {
+        if self.hold.is_none() && self.members.has_unaccounted(&self.peers.liveness) {
+            self.hold = Some(Hold::new(now));
+        }
+    }
+
+    /// Ends the hold once every member is accounted for, and this node has what its peers know.
+    ///
+    /// The other members count as lost once a majority is back. They also do after the session time, but then nothing is
+    /// known about the held calls, so those are given up.
+    pub(super) fn check_hold(&mut self, now: Instant) {
+        self.begin_hold_if_due(now);
+        let Some(hold) = &self.hold else { return };
+        let is_overdue = hold.has_lasted(self.limits.session_kept, now);
+        if !is_overdue && (self.lacks_backlog() || self.restoring.is_some()) {
+            return;
+        }
+        let liveness = &self.peers.liveness;
+        let has_majority =
+            hold.lasting_since(now).is_some() && self.members.is_majority_back(liveness);
+        if !has_majority && self.members.has_unaccounted(liveness) {
+            if !is_overdue {
+                return;
+            }
+            self.give_up_held_pushes(now);
+        }
+        self.edit_members(self.members.mark_unaccounted(&self.peers.liveness), now);
+        self.hold = None;
+        self.release_held_work(now);
+    }
+
+    /// Handles a new peer. If the minimum is reached with it, the other side may have done this node's work meanwhile.
+    pub(super) fn check_minimum_reached(&mut self, now: Instant) {
+        if self.peers.liveness.live().len() == self.min_peers {
+            self.sync.wait_for(Awaited::Peers, now);
+            self.release_held_work(now);
+        }
+    }
+
+    /// Returns whether a live peer had operations when its link began, and this node still lacks them.
+    pub(super) fn lacks_backlog(&self) -> bool {
+        self.sync.lacks_any_backlog(&self.peers.liveness, &self.replica)
+    }
+
+    fn release_held_work(&mut self, now: Instant) {
+        for session in std::mem::take(&mut self.held_sessions) {
+            self.report_open_pushes(session);
+        }
+        self.recheck_subscriptions(now);
+    }
+
+    pub(super) fn give_up_held_pushes(&mut self, now: Instant) {
+        let mut stale = Vec::new();
+        for session in self.replica.sessions() {
+            let held = self.held_pushes(session.id, now);
+            stale.extend(held.map(|push| (session.id, giving_up_of(&push.key))));
+        }
+        for (session, key) in stale {
+            self.note_push(session, &key, now);
+        }
+    }
+
+    /// Returns the pushes of a session that may neither run nor be dropped yet.
+    fn held_pushes(&self, session: SessionId, now: Instant) -> impl Iterator<Item = &OpenPush> {
+        let open = self.replica.inbox(session).into_iter().flat_map(|inbox| inbox.open());
+        open.filter(move |push| {
+            self.hold.as_ref().is_some_and(|hold| !hold.is_resent(session, &push.key))
+                && !push.is_request()
+                && !self.members.has_seen(push.id.origin, &self.peers.liveness)
+                && !self.is_call_stale(session, &push.key, now)
+        })
+    }
+}

@@ -1,0 +1,278 @@
+//! [`MemberRecords`]: one replicated record for each member of the cluster, so that every node knows who is missing.
+//!
+//! ```text
+//!            it has caught up             a peer sees it die
+//!   unknown -----------------> recorded -------------------> lost
+//!      ^                        |    ^                        | |
+//!      |     it says goodbye    |    +------------------------+ |
+//!      +------------------------+          it is alive          |
+//!      +--------------------------------------------------------+
+//!             a newcomer replaces it, or an operator dismisses it
+//! ```
+//!
+//! A member is *unaccounted for* if it is absent, this node has never had a link to it, and nobody has marked it as
+//! lost. Then nobody here knows what it did last: see [`Hold`](super::hold::Hold).
+
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::liveness::Liveness;
+use crate::{
+    id::NodeId,
+    proto::{Records, SmallMap, replication::records::MEMBER},
+};
+
+/// The records of all members, and this node's part in them.
+#[derive(Debug)]
+pub(crate) struct MemberRecords {
+    own: NodeId,
+    /// Each member's record, and when that was last set.
+    all: SmallMap<NodeId, (MemberRecord, Instant)>,
+    /// What this node has written about itself.
+    own_record: Option<MemberRecord>,
+    /// The nodes to which this one has had a link.
+    met: BTreeSet<NodeId>,
+}
+
+/// What the cluster remembers of one member.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub(crate) struct MemberRecord {
+    pub(crate) address: String,
+    /// The member whose place it has taken.
+    predecessor: Option<NodeId>,
+    /// True if it has started from its predecessor's store.
+    has_returned: bool,
+    is_lost: bool,
+}
+
+/// A change of a member's record.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) enum MemberEdit {
+    Set(NodeId, MemberRecord),
+    /// It loses against a concurrent `Set` or `Remove`.
+    Update(NodeId, MemberRecord),
+    Remove(NodeId),
+}
+
+/// A member that has gone without a goodbye.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct MissingMember {
+    pub(crate) id: NodeId,
+    pub(crate) address: String,
+    pub(crate) since: Instant,
+}
+
+impl MemberRecords {
+    pub(crate) fn new(own: NodeId) -> Self {
+        Self { own, all: SmallMap::new(), own_record: None, met: BTreeSet::new() }
+    }
+
+    /// Reads the record `name` again, which has changed.
+    pub(crate) fn handle_record(&mut self, name: &str, records: &Records) {
+        let Some(node) = name.strip_prefix(MEMBER).and_then(|id| id.parse().ok()) else { return };
+        let read = records
+            .get(name)
+            .and_then(|(record, value)| Some((rmp_serde::from_slice(value).ok()?, record.since)));
+        match read {
+            Some(member) => self.all.insert(node, member),
+            None => self.all.remove(&node),
+        };
+    }
+
+    pub(crate) fn handle_link(&mut self, peer: NodeId, liveness: &Liveness) {
+        self.met.retain(|&node| {
+            self.all.contains_key(&node) || liveness.is_live(node) || liveness.is_dead(node)
+        });
+        self.met.insert(peer);
+    }
+
+    /// Takes the place of the first of a store's `writers` that is an absent member.
+    pub(crate) fn replace_writer(
+        &mut self,
+        writers: &[NodeId],
+        addr: SocketAddr,
+        liveness: &Liveness,
+    ) -> Vec<MemberEdit> {
+        let Some(&writer) = writers.iter().find(|&&writer| self.is_absent(writer, liveness)) else {
+            return Vec::new();
+        };
+        let record = MemberRecord { has_returned: true, ..MemberRecord::new(addr, Some(writer)) };
+        self.own_record = Some(record.clone());
+        vec![MemberEdit::Set(self.own, record), MemberEdit::Remove(writer)]
+    }
+
+    /// Writes this node's record, or corrects it. A node without a predecessor takes the place of a lost member that it
+    /// has never met. If its predecessor is alive, or a lower id has chosen the same one, it takes any lost member's.
+    pub(crate) fn record_self(&mut self, addr: SocketAddr, liveness: &Liveness) -> Vec<MemberEdit> {
+        let mut record = self.own_record.take().unwrap_or_default();
+        record.address = addr.to_string();
+        let is_taken = |predecessor| {
+            let mut lower = self.all.iter().filter(|(node, _)| **node < self.own);
+            liveness.is_live(predecessor)
+                || lower.any(|(_, (other, _))| other.predecessor == Some(predecessor))
+        };
+        let must_choose_again = record.predecessor.is_some_and(is_taken);
+        let mut edits = Vec::new();
+        if record.predecessor.is_none() || must_choose_again {
+            let is_eligible = |node| must_choose_again || !self.met.contains(&node);
+            record.predecessor = self.choose_predecessor(&record.address, is_eligible, liveness);
+            edits.extend(record.predecessor.map(MemberEdit::Remove));
+        }
+        if self.all.get(&self.own).is_none_or(|(known, _)| *known != record) {
+            edits.insert(0, MemberEdit::Set(self.own, record.clone()));
+        }
+        self.own_record = Some(record);
+        edits
+    }
+
+    /// Writes the record of a live peer whose version writes none.
+    pub(crate) fn record_peer(
+        &self,
+        peer: NodeId,
+        addr: SocketAddr,
+        liveness: &Liveness,
+    ) -> Vec<MemberEdit> {
+        match self.all.get(&peer) {
+            Some((record, _)) if record.is_lost => {
+                vec![MemberEdit::Set(peer, MemberRecord { is_lost: false, ..record.clone() })]
+            }
+            Some(_) => Vec::new(),
+            None => {
+                let predecessor = self.choose_predecessor(&addr.to_string(), |_| true, liveness);
+                let mut edits = vec![MemberEdit::Set(peer, MemberRecord::new(addr, predecessor))];
+                edits.extend(predecessor.map(MemberEdit::Remove));
+                edits
+            }
+        }
+    }
+
+    /// Marks the members as lost that this node has seen die.
+    pub(crate) fn mark_dead(&self, liveness: &Liveness) -> Vec<MemberEdit> {
+        let dead = self.absent(liveness).filter(|(node, ..)| self.met.contains(node));
+        dead.filter_map(|(node, record, _)| record.mark_lost(node)).collect()
+    }
+
+    /// Marks the members as lost that are unaccounted for.
+    pub(crate) fn mark_unaccounted(&self, liveness: &Liveness) -> Vec<MemberEdit> {
+        self.unaccounted(liveness).filter_map(|(node, record)| record.mark_lost(node)).collect()
+    }
+
+    /// Removes the members that have been lost for `time`.
+    pub(crate) fn forget_lost(
+        &self,
+        time: Duration,
+        liveness: &Liveness,
+        now: Instant,
+    ) -> Vec<MemberEdit> {
+        let overdue = self.absent(liveness).filter(|(_, record, since)| {
+            record.is_lost && now.saturating_duration_since(*since) >= time
+        });
+        overdue.map(|(node, ..)| MemberEdit::Remove(node)).collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub(crate) fn contains(&self, node: NodeId) -> bool {
+        self.all.contains_key(&node)
+    }
+
+    pub(crate) fn has_own_record(&self) -> bool {
+        self.own_record.is_some()
+    }
+
+    /// Returns whether `node` is this one, is alive, or has had a link to this one.
+    pub(crate) fn has_seen(&self, node: NodeId, liveness: &Liveness) -> bool {
+        !liveness.is_lost(node) || self.met.contains(&node)
+    }
+
+    pub(crate) fn is_absent(&self, node: NodeId, liveness: &Liveness) -> bool {
+        self.contains(node) && liveness.is_lost(node)
+    }
+
+    pub(crate) fn is_unaccounted(&self, node: NodeId, liveness: &Liveness) -> bool {
+        self.unaccounted(liveness).any(|(unaccounted, _)| unaccounted == node)
+    }
+
+    pub(crate) fn has_unaccounted(&self, liveness: &Liveness) -> bool {
+        self.unaccounted(liveness).next().is_some()
+    }
+
+    /// Returns whether this node and its peers have brought back more stores than there are members unaccounted for.
+    pub(crate) fn is_majority_back(&self, liveness: &Liveness) -> bool {
+        let is_back = |(node, (record, _)): &(&NodeId, &(MemberRecord, _))| {
+            record.has_returned && !liveness.is_lost(**node)
+        };
+        self.own_record.as_ref().is_some_and(|own| own.has_returned)
+            && self.all.iter().filter(is_back).count() > self.unaccounted(liveness).count()
+    }
+
+    /// Returns the missing members. Those that are unaccounted for count from `unaccounted_since`, if that is set.
+    pub(crate) fn missing(
+        &self,
+        liveness: &Liveness,
+        unaccounted_since: Option<Instant>,
+        now: Instant,
+    ) -> Vec<MissingMember> {
+        let missing = self.absent(liveness).filter_map(|(id, record, set_at)| {
+            let since = if record.is_lost {
+                set_at
+            } else if self.met.contains(&id) {
+                now
+            } else {
+                unaccounted_since?
+            };
+            Some(MissingMember { id, address: record.address.clone(), since })
+        });
+        missing.collect()
+    }
+
+    /// Returns the lost member at `address`, or else the one that was lost first.
+    fn choose_predecessor(
+        &self,
+        address: &str,
+        is_eligible: impl Fn(NodeId) -> bool,
+        liveness: &Liveness,
+    ) -> Option<NodeId> {
+        let lost =
+            self.absent(liveness).filter(|(node, record, _)| record.is_lost && is_eligible(*node));
+        let first = lost.min_by_key(|(_, record, since)| (record.address != address, *since));
+        first.map(|(node, ..)| node)
+    }
+
+    fn unaccounted(&self, liveness: &Liveness) -> impl Iterator<Item = (NodeId, &MemberRecord)> {
+        let absent = self.absent(liveness).map(|(node, record, _)| (node, record));
+        absent.filter(|(node, record)| !record.is_lost && !self.met.contains(node))
+    }
+
+    fn absent(
+        &self,
+        liveness: &Liveness,
+    ) -> impl Iterator<Item = (NodeId, &MemberRecord, Instant)> {
+        let all = self.all.iter().map(|(&node, (record, since))| (node, record, *since));
+        all.filter(|(node, ..)| liveness.is_lost(*node))
+    }
+}
+
+impl MemberRecord {
+    fn new(addr: SocketAddr, predecessor: Option<NodeId>) -> Self {
+        Self { address: addr.to_string(), predecessor, ..Self::default() }
+    }
+
+    /// Encodes the record with the names of its fields, so that a later version can add some.
+    pub(crate) fn encode(&self) -> Bytes {
+        rmp_serde::to_vec_named(self).expect("writing to memory does not fail").into()
+    }
+
+    fn mark_lost(&self, node: NodeId) -> Option<MemberEdit> {
+        (!self.is_lost).then(|| MemberEdit::Update(node, Self { is_lost: true, ..self.clone() }))
+    }
+}
