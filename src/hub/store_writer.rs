@@ -45,7 +45,7 @@ const STALLED: &str = "a write has not returned for 5 s";
 
 const ADVICE: &str = "Check the disk, and the limit of open files (ulimit -n, LimitNOFILE=)";
 
-const ADVICE_IF_FULL: &str = "Its volume is full: free some room there, or enlarge it, and the store works again \
+const ADVICE_IF_FULL: &str = "Its volume is full: free some room there, or enlarge it, and the node uses it again \
     within 30 s. If you cannot, and other nodes are running, drain this node, empty the store's directory, and start \
     it again";
 

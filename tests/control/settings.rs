@@ -258,6 +258,8 @@ fn with_everything(place: &Place) -> Builder {
         .max_unlicensed_nodes(2, [])
         .wait_for_seat(true)
         .min_nodes(2)
+        .keep_min_nodes(true)
+        .forget_lost_after(Duration::from_secs(3_600))
         .role("edge")
         .tag("zone", "a")
         .store(place.dir().join("store"))

@@ -16,12 +16,13 @@ use exosphere::{
     live::{self, App, Caller, Channel, Data, State, anyone},
 };
 use futures_util::FutureExt;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     cluster::{Cluster, addr},
     deploys::site::{get, serve},
+    now,
     record::StepLog,
     spawn,
 };
@@ -48,8 +49,7 @@ pub(super) struct Record {
     pub(super) is_slow: bool,
     pub(super) begun: BTreeSet<u32>,
     pub(super) answered: BTreeSet<u32>,
-    /// The message of each timer that has fired.
-    pub(super) fired: BTreeMap<String, MessageId>,
+    pub(super) fired: BTreeMap<String, Firing>,
     /// The nodes that run the job.
     pub(super) jobs: BTreeSet<NodeId>,
     /// The nodes that have had the time to notice that they are below the minimum.
@@ -57,6 +57,13 @@ pub(super) struct Record {
     /// The directory of each machine's store.
     disks: BTreeMap<usize, PathBuf>,
     disk_count: usize,
+}
+
+/// When a timer has fired, and which nodes have heard it.
+pub(super) struct Firing {
+    at: Instant,
+    copies: BTreeSet<MessageId>,
+    heard_by: BTreeSet<NodeId>,
 }
 
 /// What a disk had at one time.
@@ -107,7 +114,8 @@ impl Site {
                 synced = receipt.durable() => synced.is_ok(),
                 never = slowing_time => never,
             };
-            let (disk, image) = (self.lock().disks[&machine].clone(), Image(self.new_disk()));
+            let disk = self.lock().disks[&machine].clone();
+            let image = Image(self.new_disk());
             if is_synced && image.copy_from(&disk).is_ok() {
                 return image;
             }
@@ -117,7 +125,8 @@ impl Site {
 
     /// Returns the disk of a machine that has shut down.
     pub(super) fn disk(&self, machine: usize) -> Image {
-        let (disk, image) = (self.lock().disks[&machine].clone(), Image(self.new_disk()));
+        let disk = self.lock().disks[&machine].clone();
+        let image = Image(self.new_disk());
         image.copy_from(&disk).unwrap();
         image
     }
@@ -158,7 +167,7 @@ impl Site {
         let mut timers = node.topic(TIMERS).unwrap().subscribe(StartAt::Now);
         while let Some(event) = timers.next().await {
             if let SubscriptionEvent::Message(timer) = event {
-                self.lock().fire(timer.message.as_text().unwrap().to_owned(), timer.id);
+                self.lock().hear(node.id(), timer.message.as_text().unwrap(), timer.id);
             }
         }
     }
@@ -170,12 +179,19 @@ impl Record {
         self.log.check(!is_below, format!("minimum: {node} begins {what}"));
     }
 
-    fn fire(&mut self, timer: String, message: MessageId) {
-        if !self.fired.contains_key(&timer) {
-            self.begin(message.origin, &timer);
+    /// Several nodes may publish an overdue timer at once. Each reader then gets one of the copies.
+    fn hear(&mut self, node: NodeId, timer: &str, copy: MessageId) {
+        if !self.fired.contains_key(timer) {
+            self.begin(copy.origin, timer);
         }
-        let first = *self.fired.entry(timer.clone()).or_insert(message);
-        self.log.check(first == message, format!("once: {timer} is {first} and {message}"));
+        let firing = self.fired.entry(timer.to_owned()).or_insert_with(|| Firing {
+            at: now(),
+            copies: BTreeSet::new(),
+            heard_by: BTreeSet::new(),
+        });
+        let is_late = firing.copies.insert(copy) && firing.at.elapsed() > Duration::from_secs(1);
+        self.log.check(!is_late, format!("once: {timer} fires again as {copy}"));
+        self.log.check(firing.heard_by.insert(node), format!("once: {node} hears {timer} twice"));
     }
 }
 

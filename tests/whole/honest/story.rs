@@ -35,7 +35,11 @@ pub(super) async fn run(mut dice: Dice) -> Site {
         story.add_machine().await;
     }
     story.until_all_is_well().await;
-    for _ in 0..4 {
+    if minimum > 1 {
+        story.split().await;
+        story.until_all_is_well().await;
+    }
+    for _ in 0..3 {
         match story.dice.below(8) {
             0 | 1 => story.crash().await,
             2 => story.deploy().await,

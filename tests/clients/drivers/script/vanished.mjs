@@ -37,7 +37,7 @@ await run(300_000, async () => {
   hasVanished = true;
   vanishedAt = performance.now();
   await until(() => TRANSPORTS.every((transport) => transport in left), 60_000, () => JSON.stringify(left));
-  check(watcher.presence?.count === 4 && states.filter((state) => state === "open").length === 3, `idle pages: ${states}, ${JSON.stringify(left)}`);
+  check(watcher.presence?.count === 4 && states.filter((state) => state === "connected").length === 3, `idle pages: ${states}, ${JSON.stringify(left)}`);
   for (const page of [watcher, ...pages]) page.close();
   return left;
 });
