@@ -13,6 +13,7 @@
 
 mod admin;
 mod api;
+mod endpoint;
 mod events;
 mod guard;
 mod keyring;

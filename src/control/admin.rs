@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use super::{api::audit_entries, operator, problem::Problem, state::SharedState};
 use crate::{
     api::session::Session,
-    control::operator::Operator,
+    control::{endpoint::endpoint, operator::Operator},
     id::SessionId,
     node::{Node, OperatorRequest},
     proto::{Close, CloseCode},
@@ -55,20 +55,20 @@ const UNSUPPORTED_FEATURES: [&str; 10] = [
 /// `UNSUPPORTED_FEATURES` do not exist here, and answer with an empty list.
 pub(super) fn routes() -> Router<SharedState> {
     let routes = Router::new()
-        .route("/api/admin/overview", get(overview))
-        .route("/api/admin/broadcasters", get(broadcasters_of_all))
-        .route("/api/admin/broadcasters/detail", get(broadcaster))
-        .route("/api/admin/resources", get(resources))
-        .route("/api/admin/handlers", get(handlers))
-        .route("/api/admin/interceptors", get(interceptors))
-        .route("/api/admin/metrics", get(nested_metrics))
-        .route("/api/admin/metrics/all", get(all_metrics))
-        .route("/api/admin/audit", get(audit))
-        .route("/api/admin/broadcasters/broadcast", post(broadcast))
-        .route("/api/admin/broadcasters/unicast", post(unicast))
-        .route("/api/admin/broadcasters/destroy", delete(destroy))
-        .route("/api/admin/resources/{uuid}", delete(disconnect))
-        .route("/api/admin/resources/{uuid}/resume", post(resume));
+        .route("/api/admin/overview", get(endpoint!(overview)))
+        .route("/api/admin/broadcasters", get(endpoint!(broadcasters_of_all)))
+        .route("/api/admin/broadcasters/detail", get(endpoint!(broadcaster)))
+        .route("/api/admin/resources", get(endpoint!(resources)))
+        .route("/api/admin/handlers", get(endpoint!(handlers)))
+        .route("/api/admin/interceptors", get(endpoint!(interceptors)))
+        .route("/api/admin/metrics", get(endpoint!(nested_metrics)))
+        .route("/api/admin/metrics/all", get(endpoint!(all_metrics)))
+        .route("/api/admin/audit", get(endpoint!(audit)))
+        .route("/api/admin/broadcasters/broadcast", post(endpoint!(broadcast)))
+        .route("/api/admin/broadcasters/unicast", post(endpoint!(unicast)))
+        .route("/api/admin/broadcasters/destroy", delete(endpoint!(destroy)))
+        .route("/api/admin/resources/{uuid}", delete(endpoint!(disconnect)))
+        .route("/api/admin/resources/{uuid}/resume", post(endpoint!(resume)));
     let nothing = || get(async || Json(json!([])));
     UNSUPPORTED_FEATURES
         .iter()

@@ -10,8 +10,9 @@ use tower_service::Service;
 use tracing::Span;
 
 use super::{
-    Control, ControlError, admin, admin::Broadcasters, api, events::Events, guard, page, problem,
-    problem::Problem, state::ControlState, streams, throttle, tracker::Tracker,
+    Control, ControlError, admin, admin::Broadcasters, api, endpoint::endpoint, events::Events,
+    guard, page, problem, problem::Problem, state::ControlState, streams, throttle,
+    tracker::Tracker,
 };
 use crate::{
     node::Node,
@@ -134,7 +135,7 @@ pub(super) fn router(node: &Node, control: Control, base: &Base, connections: us
     api::routes(base.as_str())
         .merge(admin::routes())
         .merge(page::routes())
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(endpoint!(metrics)))
         .route_service(streams::PATH, streams.clone())
         .route_service(streams::ATMOSPHERE_PATH, streams)
         .fallback(async || Problem::missing("path"))

@@ -4,11 +4,11 @@ use axum::{
     Json,
     extract::{Query, State},
 };
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use crate::{
     api::reports::{FailedCallList, HandlerList},
-    control::state::SharedState,
+    control::{endpoint::routes, state::SharedState},
     node::Node,
     report::CallFilter,
 };

@@ -10,14 +10,14 @@ use axum::{
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use super::{
     Paging,
     nodes::{NodesQuery, Outcomes, member},
 };
 use crate::{
-    control::{Role, operator::Operator, problem::Problem, state::SharedState},
+    control::{Role, endpoint::routes, operator::Operator, problem::Problem, state::SharedState},
     node::{Node, OperatorRequest},
     proto::SmallMap,
     report::{AuditEntry, BridgeReport, ClusterReport, NodeReport, Page, StatisticsReport},

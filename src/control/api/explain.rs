@@ -6,11 +6,11 @@ use axum::{
 };
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use super::{Paging, find_session, parse, topics::parse_topic};
 use crate::{
-    control::{problem::Problem, state::SharedState},
+    control::{endpoint::routes, problem::Problem, state::SharedState},
     node::Node,
     report::{ExplanationReport, MessageDetails, Page, PersonReport, PresenceReport},
 };

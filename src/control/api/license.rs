@@ -10,12 +10,12 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use super::publish::STORE_TIMEOUT;
 use crate::{
     base::day::Day,
-    control::{operator::Operator, problem::Problem, state::SharedState},
+    control::{endpoint::routes, operator::Operator, problem::Problem, state::SharedState},
     license::{InstallError, License, RemoveError, Validity},
     node::{Node, now_ms},
     report::{LicenseReport, LicensingReport},

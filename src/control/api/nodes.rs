@@ -7,10 +7,10 @@ use axum::{
 use http::StatusCode;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use crate::{
-    control::{operator::Operator, problem::Problem, state::SharedState},
+    control::{endpoint::routes, operator::Operator, problem::Problem, state::SharedState},
     hub::FileReport,
     id::NodeId,
     node::{AskError, Node, NodeChange, OperatorRequest},

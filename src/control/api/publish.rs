@@ -20,7 +20,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::time::{sleep_until, timeout};
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use crate::{
     api::{
@@ -28,7 +28,7 @@ use crate::{
         topic::{PublishError, Receipt, Topic},
     },
     base::clock,
-    control::{problem::Problem, publisher::Publisher, state::SharedState},
+    control::{endpoint::routes, problem::Problem, publisher::Publisher, state::SharedState},
     hub::{Hub, Incident},
     id::{MessageId, Principal, PushKey, Seq},
     message::{

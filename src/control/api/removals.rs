@@ -7,7 +7,7 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout_at;
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use super::{
     parse,
@@ -16,7 +16,9 @@ use super::{
 use crate::{
     api::{dismissal::DismissError, topic::Topic},
     base::clock,
-    control::{operator::Operator, problem::Problem, scope::Scope, state::SharedState},
+    control::{
+        endpoint::routes, operator::Operator, problem::Problem, scope::Scope, state::SharedState,
+    },
     id::Principal,
     node::Node,
     proto::{Close, CloseCode},

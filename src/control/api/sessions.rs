@@ -7,7 +7,7 @@ use axum::{
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use super::{
     Paging, find_session, parse,
@@ -18,7 +18,9 @@ use crate::{
         reports::{UserDetails, UserReport},
         session::Session,
     },
-    control::{operator, operator::Operator, problem::Problem, state::SharedState},
+    control::{
+        endpoint::routes, operator, operator::Operator, problem::Problem, state::SharedState,
+    },
     node::Node,
     proto::{Close, CloseCode},
     report::{Page, SessionDetails, SessionFilter, SessionReport},

@@ -10,7 +10,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use super::{Paging, parse};
 use crate::{
@@ -21,7 +21,9 @@ use crate::{
         },
         users,
     },
-    control::{operator, operator::Operator, problem::Problem, state::SharedState},
+    control::{
+        endpoint::routes, operator, operator::Operator, problem::Problem, state::SharedState,
+    },
     id::{SessionId, TopicName},
     message::Message,
     node::Node,

@@ -7,12 +7,12 @@ use axum::{
 use http::StatusCode;
 use serde::Deserialize;
 use utoipa::IntoParams;
-use utoipa_axum::{router::OpenApiRouter, routes};
+use utoipa_axum::router::OpenApiRouter;
 
 use super::{Paging, parse_topic};
 use crate::{
     api::reports::StreamReport,
-    control::{operator::Operator, problem::Problem, state::SharedState},
+    control::{endpoint::routes, operator::Operator, problem::Problem, state::SharedState},
     node::Node,
     report::Page,
 };
