@@ -6,7 +6,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 export CI=true
 export CARGO_TERM_COLOR=never
 export DEBIAN_FRONTEND=noninteractive
-# Test programs and examples are large: without these, the build takes twice the disk.
+export FULL_TIER=1
+# The packages outside the workspace do not have its profile.
 export CARGO_INCREMENTAL=0
 export CARGO_PROFILE_DEV_DEBUG=0
 began=$SECONDS

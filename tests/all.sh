@@ -16,6 +16,7 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
+export FULL_TIER=1 # Seeded tests run all their seeds.
 missing=()
 target=${CARGO_TARGET_DIR:-target}
 

@@ -22,7 +22,7 @@ set -euo pipefail
 
 root=$(cd "$(dirname "$0")/.." && pwd)
 target=$(realpath -m "${CARGO_TARGET_DIR:-$root/target}")
-export SEEDS=${SEEDS:-250}
+export SEEDS=${SEEDS:-250} FULL_TIER=1
 unset MUTATION SEED FIRST SCHEDULE
 is_fit_only=false
 if [[ ${1:-} == --fit ]]; then
@@ -430,7 +430,7 @@ fi
 # Each run_* function runs one kind of test, with the mutation whose number is in MUTATION, if that is set.
 
 run_unit() {
-  cargo test --quiet --target-dir "$target/mutations" --lib "$@"
+  cargo test --quiet --target-dir "$target/mutations" --lib "$@" -- --include-ignored
 }
 
 run_simulation() {

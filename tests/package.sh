@@ -28,16 +28,14 @@ cd "$home/app"
 npm pack --offline --loglevel=error "$root/src/server/script"
 npm install --offline --loglevel=error --prefix . ./exosphere-*.tgz
 
-# With our lock file and profile, cargo reuses each dependency that it has built with the same features.
 cp ../exosphere/Cargo.lock .
 {
     printf '[package]\nname = "readme"\nedition = "2024"\n\n[workspace]\n\n'
     readme toml | sed 's|/path/to/exosphere|../exosphere|'
-    sed -n '/^\[profile\.dev/,/^$/p' "$root/Cargo.toml"
 } >Cargo.toml
 readme rust >src/main.rs
 readme html >src/page.html
-CARGO_INCREMENTAL=0 cargo build --target-dir "$target"
+cargo build --target-dir "$target"
 
 ADDR=$(node --eval 'const probe = net.createServer().listen(0, "127.0.0.1", () => {
   console.log(`127.0.0.1:${probe.address().port}`);

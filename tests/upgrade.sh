@@ -5,7 +5,7 @@
 #
 # The commit is 0.2.0 (`f73b5736`) or a later one, by default 0.2.1 (`0c105a58`).
 #
-# Three nodes of the commit's example `chat` run with stores on the loopback interface. The example `torture` drains
+# Three nodes of the commit's example `chat` run with stores on the loopback interface. `torture` drains
 # one after the other, and starts the current `chat` on its store. It fails if a message is lost or comes twice, or if
 # the nodes do not form one cluster after each step. Then `upgrade-licensed.sh` runs both versions under a licence.
 # `upgrade.mjs` also upgrades an `App` while clients make calls. That needs Node, and `npm ci --prefix tests/clients`.

@@ -22,10 +22,6 @@ jobs:
     defaults:
       run:
         shell: bash
-    env:
-      # Without these, the build takes twice the disk.
-      CARGO_INCREMENTAL: "0"
-      CARGO_PROFILE_DEV_DEBUG: "0"
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5

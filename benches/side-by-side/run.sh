@@ -41,8 +41,8 @@ centrifugo() {
 }
 
 cargo build --release
-cargo build --release --all-features --manifest-path ../../Cargo.toml --example chat --example rooms \
-    --example fleeting_rooms --example raw_rooms --example signed_rooms
+cargo build --release --all-features --manifest-path ../../Cargo.toml --package exosphere --package exosphere-benches \
+    --example chat --example rooms --example fleeting_rooms --example raw_rooms --example signed_rooms
 mkdir -p target
 node_packages
 python_packages

@@ -13,6 +13,7 @@ use crate::{
     proto::{
         Entry, Op, Recipients,
         dice::Dice,
+        testing::seeds,
         wire::{Encoded, Frame, SnapshotPart},
     },
 };
@@ -304,7 +305,7 @@ fn stored_messages_survive_every_restart_of_the_store() {
 
 #[test]
 fn a_disk_that_ignores_syncs_loses_only_the_latest_records() {
-    for seed in 0..1_000 {
+    for seed in 0..seeds(1_000) {
         let files = FaultyFiles::default();
         let mut dice = Dice::new(seed);
         let (first, _) = store_some(&files, 0, &mut dice);

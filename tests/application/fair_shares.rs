@@ -13,7 +13,7 @@ use exosphere::{Builder, Close, History, Limits, Message, Node, Rate, Rates, Ses
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use crate::{
-    access::sign_in,
+    application::access::sign_in,
     support::{
         Client, Place, RawSocket, Stream, frame, now, post, publish, serve, spawn, until, within,
     },

@@ -106,7 +106,7 @@ fn unknown_targets(text: &str) -> Vec<String> {
     let is_unknown = |pair: &&[&str]| {
         let folders: &[&str] = match pair[0] {
             "--bench" => &["benches"],
-            "--example" => &["examples"],
+            "--example" => &["examples", "tests/external"],
             "--test" => &["tests", "tests/external", "tests/proto"],
             _ => return false,
         };

@@ -5,6 +5,8 @@ use std::time::Duration;
 use exosphere::{History, client, live::*, sim::Cluster};
 use tokio::time::{sleep, timeout};
 
+use crate::support::seeds;
+
 const SAID: Event<u64> = Event::new("said");
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -49,7 +51,7 @@ async fn hear_through_a_fault(cluster: &Cluster, seed: u64) -> Vec<Vec<client::H
 
 #[test]
 fn events_that_are_sorted_by_their_keys_are_in_the_order_of_the_history() {
-    for seed in 0..6 {
+    for seed in 0..seeds(6) {
         let cluster = start(seed, Channel::new(anyone).history(History::default()));
         cluster.run(async {
             let all = hear_through_a_fault(&cluster, seed).await;
@@ -68,7 +70,7 @@ fn events_that_are_sorted_by_their_keys_are_in_the_order_of_the_history() {
 
 #[test]
 fn all_clients_end_up_with_the_last_value_that_a_new_one_gets() {
-    for seed in 0..6 {
+    for seed in 0..seeds(6) {
         let cluster = start(seed, Channel::new(anyone).last_value());
         cluster.run(async {
             let all = hear_through_a_fault(&cluster, seed).await;

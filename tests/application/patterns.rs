@@ -32,7 +32,7 @@ async fn answered_with(
     count: usize,
     status: u16,
 ) -> Vec<&'static str> {
-    let node = builder.authenticate(crate::access::sign_in).start().await.unwrap();
+    let node = builder.authenticate(crate::application::access::sign_in).start().await.unwrap();
     let (http, mut names) = (serve(&node), Vec::new());
     for (user, name) in NAMES.into_iter().enumerate() {
         let target = format!("{}?user={user}", name.replace('{', "%7B").replace('}', "%7D"));
@@ -45,6 +45,7 @@ async fn answered_with(
 }
 
 #[tokio::test]
+#[ignore = "full tier: slow"]
 async fn routes_guards_and_rates_match_by_the_table() {
     for (pattern, matched) in TABLE {
         let place = Place::new("route-patterns");

@@ -7,6 +7,8 @@ use exosphere::{
     sim::{Client, Cluster},
 };
 
+use crate::support::seeds;
+
 const ROOM: &str = "/chat/lobby";
 
 /// How long nodes need to notice that another one is dead.
@@ -86,7 +88,7 @@ fn a_person_counts_once_across_windows_and_nodes() {
 
 #[test]
 fn presence_does_not_change_when_a_client_reloads_or_moves() {
-    for seed in 0..4 {
+    for seed in 0..seeds(4) {
         let cluster = cluster(seed);
         let (ana, bob) = (enter(&cluster, "ana", 0), enter(&cluster, "bob", 0));
         cluster.run_for(seconds(1));
@@ -290,7 +292,7 @@ fn attributes_of_a_session_are_at_most_4_kib_together() {
 /// Goal: whatever happens to nodes and connections, all nodes agree in the end on who is there.
 #[test]
 fn presence_converges_after_faults() {
-    for seed in 0..8 {
+    for seed in 0..seeds(8) {
         let cluster = cluster(seed);
         let audiences = [0, 1, 2].map(|node| cluster.topic(node, ROOM).unwrap().presence());
         let people = ["ana", "bob", "cid", "dan", "eve", "fay"];

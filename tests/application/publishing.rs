@@ -9,6 +9,8 @@ use exosphere::{
     Close, CloseReason, Handler, Message, Session, StartAt, SubscriptionEvent, sim::Cluster,
 };
 
+use crate::support::seeds;
+
 const ROOM: &str = "/chat/lobby";
 
 #[derive(Clone, Default)]
@@ -26,7 +28,7 @@ impl Handler for Writer {
 
 #[test]
 fn a_message_with_a_known_key_is_published_once_on_any_node() {
-    for seed in 0..10 {
+    for seed in 0..seeds(10) {
         let writer = Writer::default();
         let handler = move || writer.clone();
         let cluster = Cluster::builder(seed).route("/chat/{room}", handler).start().unwrap();
@@ -49,7 +51,7 @@ fn a_message_with_a_known_key_is_published_once_on_any_node() {
 
 #[test]
 fn two_nodes_that_publish_with_one_key_at_once_give_each_client_one_message() {
-    for seed in 0..10 {
+    for seed in 0..seeds(10) {
         let writer = Writer::default();
         let handler = move || writer.clone();
         let cluster = Cluster::builder(seed).route("/chat/{room}", handler).start().unwrap();
@@ -70,7 +72,7 @@ fn two_nodes_that_publish_with_one_key_at_once_give_each_client_one_message() {
 /// Another node can replace or cancel it.
 #[test]
 fn a_scheduled_message_is_published_although_its_node_dies() {
-    for seed in 0..5 {
+    for seed in 0..seeds(5) {
         let writer = Writer::default();
         let handler = move || writer.clone();
         let cluster = Cluster::builder(seed).route("/chat/{room}", handler).start().unwrap();
@@ -119,7 +121,7 @@ impl Handler for Room {
 /// Goal: one node learns that a room has been empty for a minute, although a node dies meanwhile.
 #[test]
 fn an_empty_room_is_noticed_once_in_the_cluster() {
-    for seed in 0..5 {
+    for seed in 0..seeds(5) {
         let cluster = Cluster::builder(seed).route("/chat/{room}", || Room).start().unwrap();
         let clients = [0, 1].map(|node| cluster.client(node, ROOM));
         cluster.run_for(Duration::from_secs(1));

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::{io::AsyncWriteExt, net::TcpSocket};
 
 use crate::{
-    access::sign_in,
+    application::access::sign_in,
     support::{Client, Place, Stream, TIMEOUT, meet, publish, serve, spawn, within},
 };
 

@@ -17,8 +17,10 @@ use exosphere::{
 };
 
 use crate::{
-    channels::{connect, next},
-    rights::{Database, failure, reconnect, site},
+    application::{
+        channels::{connect, next},
+        rights::{Database, failure, reconnect, site},
+    },
     support::{Place, Relay, meet, serve, until},
 };
 

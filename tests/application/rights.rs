@@ -17,7 +17,7 @@ use exosphere::{
 };
 
 use crate::{
-    channels::{connect, next, say},
+    application::channels::{connect, next, say},
     support::{Place, Relay, TIMEOUT, serve, until, within},
 };
 

@@ -13,6 +13,8 @@ use exosphere::{
     sim::{Client, Cluster},
 };
 
+use crate::support::seeds;
+
 const ROOM: &str = "/chat/lobby";
 
 const fn seconds(seconds: u64) -> Duration {
@@ -62,7 +64,7 @@ fn texts(client: &Client) -> Vec<String> {
 
 #[test]
 fn a_client_keeps_its_session_when_its_running_node_is_restarted() {
-    for seed in 0..10 {
+    for seed in 0..seeds(10) {
         let cluster = cluster(seed, &Chat::default());
         let client = cluster.client(0, ROOM);
         cluster.run_for(seconds(1));
@@ -86,7 +88,7 @@ fn a_run_in_which_clients_wait_for_a_restarted_node_repeats_exactly() {
         cluster.run_for(seconds(10));
         texts(&reader)
     };
-    for seed in 0..10 {
+    for seed in 0..seeds(10) {
         assert_eq!(run(seed), run(seed), "seed {seed}");
     }
 }
@@ -358,6 +360,7 @@ impl Handler for Ends {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_handler_gets_one_disconnect_with_its_reason() {
     type Gone = fn(&Cluster, &Client);
     let ways: [(Gone, CloseReason); 3] = [
@@ -397,7 +400,7 @@ async fn confirm(session: Session, message: Message) -> Result<(), Close> {
 
 #[test]
 fn questions_in_both_directions_are_answered_once_although_the_node_dies() {
-    for seed in 0..10 {
+    for seed in 0..seeds(10) {
         let cluster = Cluster::builder(seed).route("/chat/{room}", || confirm).start().unwrap();
         let ana = cluster.client(0, ROOM);
         ana.on_question(

@@ -216,6 +216,7 @@ fn a_late_listener_gets_the_history_and_what_has_come_since() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn events_without_a_listener_stall_nothing_and_their_loss_is_reported() {
     let cluster = start(3);
     cluster.run(async {

@@ -11,6 +11,8 @@ use exosphere::{
 };
 use serde_json::{Value, json};
 
+use crate::support::seeds;
+
 const SECOND: Duration = Duration::from_secs(1);
 const ULID: &str = "01ARZ3NDEKTSV4RRFFQ69G5FAV";
 
@@ -130,7 +132,7 @@ fn a_client_recovers_only_if_recovery_is_enabled_and_its_session_has_not_expired
 
 #[test]
 fn a_keyed_event_takes_effect_once_though_its_node_crashes() {
-    for seed in 0..10 {
+    for seed in 0..seeds(10) {
         let (cluster, [ana, bob]) = start(seed, true);
         let orders = ["a", "b"].map(|key| Arguments::new(&("tea", key)).unwrap());
         orders.iter().for_each(|order| ana.emit_with_retries("order", order));
@@ -282,6 +284,7 @@ fn a_socket_io_client_shares_a_route_with_other_clients() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_run_with_socket_io_is_deterministic_for_a_seed() {
     let run = |seed| {
         let (cluster, [ana, bob]) = start(seed, true);

@@ -9,7 +9,7 @@ use exosphere::{
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::support::{Client, Place, TIMEOUT, get, meet, publish, serve, until, within};
+use crate::support::{Client, Place, TIMEOUT, get, meet, publish, seeds, serve, until, within};
 
 /// Returns the text of the next message.
 async fn text(subscription: &mut Subscription) -> String {
@@ -23,7 +23,7 @@ async fn text(subscription: &mut Subscription) -> String {
 /// even if the node that it read from dies.
 #[test]
 fn a_subscription_resumes_from_its_position_on_another_node() {
-    for seed in 0..10 {
+    for seed in 0..seeds(10) {
         let cluster = Cluster::builder(seed).nodes(3).start().unwrap();
         cluster.run_for(Duration::from_secs(1));
         let [here, there, _] = [0, 1, 2].map(|node| cluster.topic(node, "/orders").unwrap());
@@ -71,7 +71,7 @@ async fn rest(subscription: &mut Subscription) -> Vec<u32> {
 /// lost, and only the one that was being handled is redelivered.
 #[test]
 fn an_exclusive_subscription_continues_on_another_node() {
-    for seed in 0..5 {
+    for seed in 0..seeds(5) {
         let cluster = Cluster::builder(seed).nodes(3).start().unwrap();
         cluster.run_for(Duration::from_secs(1));
         let topics = [0, 1, 2].map(|node| cluster.topic(node, "/orders").unwrap());

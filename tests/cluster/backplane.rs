@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use tokio::sync::broadcast;
 
-use crate::certificates::certify;
+use crate::cluster::certificates::certify;
 use crate::support::{
     Broker, Chat, Client, Mark, Place, Publisher, Received, Sequence, Stamp, limit, nats_server,
     now, publish, require_program, rounds, sees, serve,

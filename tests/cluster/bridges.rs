@@ -84,7 +84,7 @@ enum Other {
 
 impl Other {
     async fn redis(broker: &Broker) -> Self {
-        Self::Redis(crate::outages::connect_to_redis(broker).await)
+        Self::Redis(crate::cluster::outages::connect_to_redis(broker).await)
     }
 
     /// Creates streams that have this many replicas.

@@ -12,7 +12,7 @@ use std::{
 use exosphere::{History, Limits, Node, Older, StartAt, SubscriptionEvent};
 
 use crate::{
-    program::{Program, Role, obey},
+    cluster::program::{Program, Role, obey},
     support::{Client, Place, Stream, TIMEOUT, publish, rounds, sees, serve, spawn, until, within},
 };
 

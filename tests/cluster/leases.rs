@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    program::{Program, Role, obey},
+    cluster::program::{Program, Role, obey},
     support::{Place, TIMEOUT, get, meet, sees, serve, spawn, until, within},
 };
 

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    program::{Program, Role, obey},
+    cluster::program::{Program, Role, obey},
     support::{Place, TIMEOUT, get, now, publish, serve, spawn, within},
 };
 

@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::{
+    control::users::{assert_metric, shows},
     support::{self, Client, Log, Place, Tower, encoded, meet, request},
-    users::{assert_metric, shows},
 };
 
 /// Data of a call, which no operator may see.
@@ -288,7 +288,7 @@ async fn a_message_for_an_expired_session_shows_as_missed() {
 #[cfg(feature = "cli")]
 #[tokio::test]
 async fn the_command_line_leads_from_a_name_with_a_tenant_to_the_cause() {
-    use crate::terminal::asked;
+    use crate::control::terminal::asked;
 
     let place = Place::new("calls-terminal");
     let [a, b] = two(&place).await;

@@ -11,9 +11,9 @@ use std::{
     time::Duration,
 };
 
-use crate::licenses::{full_cluster, grant, licensed, token};
+use crate::control::licenses::{full_cluster, grant, licensed, token};
+use crate::control::{mounted, users};
 use crate::support::{self, Chat, Mark, Place, Tower, publish, shout, signed};
-use crate::{mounted, users};
 use exosphere::Builder;
 
 /// Goal: operators can make all changes to nodes and messages on the console's pages, and clients of

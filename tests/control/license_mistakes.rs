@@ -6,9 +6,11 @@ use exosphere::{Grant, Node, Role, StartError};
 use serde_json::{Value, json};
 
 use crate::{
-    licenses::{grant, install, licensed, limited, token},
+    control::{
+        licenses::{grant, install, licensed, limited, token},
+        users::shows,
+    },
     support::{Place, Tower, meet, until},
-    users::shows,
 };
 
 fn with_sso(nodes: u32) -> Grant {

@@ -6,8 +6,8 @@ use exosphere::{Builder, Grant, License, Role, SigningKey};
 use serde_json::{Value, json};
 
 use crate::{
+    control::users::{assert_metric, shows},
     support::{Answer, Place, Tower, meet, request, until},
-    users::{assert_metric, shows},
 };
 
 fn vendor() -> SigningKey {

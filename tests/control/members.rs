@@ -4,9 +4,11 @@ use exosphere::Role;
 use serde_json::json;
 
 use crate::{
+    control::{
+        terminal::asked,
+        users::{assert_metric, shows},
+    },
     support::{Chat, Place, Tower, until},
-    terminal::asked,
-    users::{assert_metric, shows},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

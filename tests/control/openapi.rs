@@ -4,7 +4,7 @@
 
 use std::process::Stdio;
 
-use crate::licenses::{grant, licensed};
+use crate::control::licenses::{grant, licensed};
 use crate::support::{Client, Place, Tower, publish, schemathesis};
 use tokio::process::Command;
 

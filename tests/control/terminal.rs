@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::licenses::{full_cluster, grant, licensed, token};
+use crate::control::licenses::{full_cluster, grant, licensed, token};
 use crate::support::{
     self, Chat, Client, Mark, Place, TIMEOUT, Tower, encoded, publish, reserved_addr, sees, until,
     within,

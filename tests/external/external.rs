@@ -36,4 +36,6 @@ mod released_interface_c314758e;
 mod released_interface_f73b5736;
 #[path = "../released/f88091c8.rs"]
 mod released_interface_f88091c8;
+#[cfg(unix)]
+mod torture;
 mod transactions;

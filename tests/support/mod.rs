@@ -20,6 +20,7 @@ mod relay;
 mod sequence;
 mod stock;
 mod stream;
+mod tier;
 #[cfg(feature = "control")]
 mod tower;
 
@@ -50,6 +51,7 @@ pub(crate) use {
         python_with_socket_io, require_packages, require_program, schemathesis, socket_io_source,
     },
     stream::{Event, Stream},
+    tier::seeds,
 };
 
 #[cfg(feature = "control")]

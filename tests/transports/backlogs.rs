@@ -17,8 +17,8 @@ use futures_util::future::join_all;
 use tokio::io::{copy_bidirectional, duplex};
 
 use crate::{
-    socketio::run,
     support::{self, Place, serve},
+    transports::socketio::run,
 };
 
 /// Does what a message says, and sends it back.

@@ -14,8 +14,8 @@ use exosphere::{Close, Handler, Message, Node, NodeId, Session, client::Client};
 use tokio::process::Child;
 
 use crate::{
-    proxies::{self, Kind},
     support::{self, Place, TIMEOUT, meet, serve, until, within},
+    transports::proxies::{self, Kind},
 };
 
 const PUSHES: usize = 1_000;

@@ -90,7 +90,11 @@ async fn clients_are_served_over_tls_and_a_certificate_can_be_renewed() {
     // An invalid file changes nothing.
     fs::write(place.dir().join("cert.pem"), "no certificate").unwrap();
     let new = certify(place.dir());
-    let renewed = async { while connect(http, &new, &[]).await.is_err() {} };
+    let renewed = async {
+        while connect(http, &new, &[]).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    };
     within(TIMEOUT, "the new certificate is in use", renewed).await;
     assert!(connect(http, &old, &[]).await.is_err());
     socket.send(tungstenite::Message::text("as before")).await.unwrap();

@@ -43,6 +43,7 @@ fn rights_once_outcome_and_share_hold_whatever_users_and_nodes_do() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_seed_always_gives_the_same_story() {
     let [once, again, other] = [0, 0, 1].map(|seed| run_alone(TEST, seed, &[]).unwrap());
     assert_eq!(once, again);

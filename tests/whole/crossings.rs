@@ -135,7 +135,7 @@ fn a_polling_client_behind_round_robin_gets_its_answers_in_a_partition() {
     isolated(|| {
         entropy::draw_from(1);
         let mut waits = Vec::new();
-        for seed in 0..6 {
+        for seed in 0..crate::seeds(6) {
             let (cluster, runs) = start(seed);
             let uplink = Uplink::new(cluster.entrance(), DELAY, true);
             // The other balancers choose a node for each connection.

@@ -115,6 +115,7 @@ fn a_node_that_drains_as_a_partition_ends_hands_over() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_node_that_catches_up_takes_no_job_from_its_holder() {
     simulate_isolated(2, async |dice| {
         let cluster = deploying(dice).await;
@@ -133,6 +134,7 @@ fn a_node_that_catches_up_takes_no_job_from_its_holder() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_drain_hands_over_while_that_makes_progress_and_waits_for_its_stream() {
     simulate_isolated(3, async |dice| {
         let cluster = deploying(dice).await;

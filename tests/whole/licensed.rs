@@ -12,7 +12,7 @@ use futures_util::{FutureExt, future::join_all};
 
 use super::{
     check_seeds, cluster::Cluster, deploys::site::get, dice::Dice, isolated, net::NetConditions,
-    simulate, simulate_isolated, variable,
+    seeds, simulate, simulate_isolated, variable,
 };
 
 /// The time limit, after a partition heals, for nodes beyond the licensed number to stop.
@@ -75,7 +75,7 @@ fn a_licence_given_to_one_node_applies_to_the_whole_cluster() {
 #[test]
 fn only_one_of_two_simultaneous_starts_gets_the_last_licence_place() {
     isolated(|| {
-        for seed in 0..8 {
+        for seed in 0..seeds(8) {
             let started = simulate(seed, async |dice: Dice| {
                 let cluster = Cluster::new(3, NetConditions::CALM, dice);
                 start(&cluster, 0, Some(2)).await.expect("the first node has a place");

@@ -9,7 +9,7 @@
 //! | `SEED=n` | runs only this seed, in this process, and prints a summary |
 //! | `STEPS=1` | with `SEED`, prints the steps of a run of pushes, keys or transports, also if it passes |
 //! | `MACHINES=n` | sets the number of machines |
-//! | `SEEDS=n` | sets the number of seeds; each run has its own default |
+//! | `SEEDS=n` | sets the number of seeds; each run has its own default, and a tenth of it without `FULL_TIER` |
 //! | `FIRST=n` | sets the first seed; 0 by default |
 //! | `ALL=1` | continues after a failed seed |
 //! | `SHIFT=n` | adds this to every seed, also in the tests that have a fixed one |
@@ -70,6 +70,8 @@ mod silence;
 #[cfg(feature = "client")]
 mod soon;
 mod story;
+#[path = "../support/tier.rs"]
+mod tier;
 mod timings;
 #[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]
 mod transports;
@@ -88,6 +90,7 @@ use std::{
 use dice::Dice;
 use excuses::Ceilings;
 use story::Summary;
+use tier::seeds;
 use tokio::time::Instant;
 
 /// Number of seeds that run at the same time.
@@ -227,7 +230,7 @@ fn nodes_agree_and_lose_nothing_after_any_faults() {
 
 /// Runs the seeds of a test that prints its broken rules. Each of `counted` must happen within the `usual` number of seeds.
 fn check_seeds(test: &str, usual: u64, counted: &[&str], ceilings: Ceilings) {
-    let seeds = variable("SEEDS").unwrap_or(usual);
+    let seeds = variable("SEEDS").unwrap_or_else(|| seeds(usual));
     let (seen, failed) = for_each_seed(seeds, |seed| run_alone(test, seed, &[]));
     let (excused, seen): (BTreeMap<_, _>, BTreeMap<_, _>) =
         seen.into_iter().partition(|(what, _)| what.starts_with(EXCUSED_PREFIX));

@@ -43,12 +43,14 @@ fn each_push_runs_once_and_in_order_wherever_its_client_goes() {
 
 /// This seed has found a fault that no directed test reaches.
 #[test]
+#[ignore = "full tier: slow"]
 fn seed_457_keeps_the_rules() {
     run_alone(TEST, 457, &[]).unwrap_or_else(|said| panic!("{said}"));
 }
 
 /// Here a node freezes while a client checks the short-lived token of the pushes between two renewals.
 #[test]
+#[ignore = "full tier: slow"]
 fn seed_45_keeps_the_rules() {
     run_alone(TEST, 45, &[]).unwrap_or_else(|said| panic!("{said}"));
 }

@@ -10,7 +10,7 @@ use tower_service::Service;
 use crate::{
     cluster::{Cluster, ROOM, addr, until},
     net::NetConditions,
-    simulate, variable,
+    seeds, simulate, variable,
 };
 
 /// No machine has this number.
@@ -41,7 +41,7 @@ async fn is_ready(node: &Node) -> bool {
 #[test]
 fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
     let first = variable("FIRST").unwrap_or(0);
-    let usual = first..first + variable("SEEDS").unwrap_or(4);
+    let usual = first..first + variable("SEEDS").unwrap_or_else(|| seeds(4));
     for seed in variable("SEED").map_or(usual, |seed| seed..seed + 1) {
         simulate(seed, async |mut dice| {
             let machines = 3 + dice.below(2) as usize;
@@ -98,6 +98,7 @@ fn a_node_that_gives_up_on_its_seed_starts_with_a_warning() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_node_that_advertises_the_address_of_another_is_never_ready() {
     simulate(4, async |dice| {
         let cluster = Cluster::new(3, NetConditions::CALM, dice);
@@ -143,6 +144,7 @@ fn a_seed_that_has_left_gives_no_warning_also_on_a_node_that_starts_later() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_seed_that_advertises_a_closed_network_is_reported_and_is_back_soon_after_a_restart() {
     simulate(3, async |dice| {
         let cluster = Cluster::new(3, NetConditions::CALM, dice);

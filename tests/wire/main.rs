@@ -165,6 +165,7 @@ fn an_incomplete_header_is_an_error() {
 /// Method: change each byte of each vector into each other value, and pass to a node what
 /// can still be decoded.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_corrupted_byte_does_not_crash_a_node() {
     let now = start();
     for Vector { bytes, .. } in frame_vectors().into_values() {

@@ -243,6 +243,7 @@ async fn no_member_can_pose_as_this_node() {
 /// Method: invent as many members as there may be, wait for more than the ten minutes of grace, and invent
 /// more.
 #[tokio::test(start_paused = true)]
+#[ignore = "full tier: slow"]
 async fn dead_members_are_forgotten_in_the_end() {
     let net = Net::default();
     let node = net.start(1, &net.tasks).await;

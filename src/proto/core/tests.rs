@@ -13,6 +13,7 @@ use crate::{
     proto::{
         AttachmentKey, Budget, CloseReason, Ending, Fate, Holder, LogLimits, Op, Pending, Position,
         Recipients, Replica, Verdict,
+        testing::seeds,
         wire::{Encoded, Frame, SnapshotPart},
     },
 };

@@ -350,6 +350,7 @@ fn a_slow_or_failing_guard_delays_no_other_channel() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn in_a_new_session_calls_wait_only_for_their_own_guard() {
     on_both_transports(async |scene| {
         let guarded = scene.client.subscribe("/guarded/1").await.unwrap();

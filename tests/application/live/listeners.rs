@@ -140,6 +140,7 @@ fn balancer(
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn an_unread_listener_holds_up_only_its_channel_and_loses_nothing() {
     run(ALL, async |site| {
         let mut stuck = site.listen("/room/st\u{fc}ck").await;

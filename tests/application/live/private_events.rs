@@ -90,6 +90,7 @@ fn check_latecomers(topic: &str, count: usize, bytes: usize, expected: &[usize])
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_last_value_outlasts_private_events_and_their_overflow() {
     for count in [4, 90] {
         check_latecomers("/value", count, 1, &[3]);
@@ -97,6 +98,7 @@ fn a_last_value_outlasts_private_events_and_their_overflow() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_history_outlasts_many_and_large_private_events() {
     for (count, bytes) in [(4, 1), (1, 20_000), (90, 1)] {
         check_latecomers("/history", count, bytes, &[1, 2, 3]);

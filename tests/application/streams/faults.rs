@@ -10,6 +10,7 @@ use http::{HeaderMap, StatusCode};
 use tokio::time::{advance, sleep};
 
 use super::{rest, text};
+use crate::support::seeds;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -35,13 +36,13 @@ async fn read(stream: &TextStream) -> (Vec<String>, StreamEnd) {
 
 #[test]
 fn readers_agree_on_a_stream_that_another_node_stops_or_replaces() {
-    for seed in 0..40 {
-        let (cluster, streams) = start(seed.into());
+    for seed in 0..seeds(40) {
+        let (cluster, streams) = start(seed);
         cluster.run(async {
             let writer = streams[0].start().await.unwrap();
             let from_start = format!("{}.0", writer.id()).parse().unwrap();
             let interrupt = async {
-                sleep(4 * seed * MILLISECOND).await;
+                sleep(Duration::from_millis(4 * seed)).await;
                 if seed % 2 == 0 {
                     return Some(streams[1].stop().await.unwrap());
                 }

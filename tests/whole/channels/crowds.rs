@@ -89,6 +89,7 @@ async fn follow(
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn a_crowd_that_returns_causes_few_loads() {
     isolated(|| {
         let size = crate::variable("CLIENTS").unwrap_or(200) as usize;
@@ -159,6 +160,7 @@ fn a_burst_of_invalidations_causes_one_load_at_a_time_and_misses_nothing() {
 }
 
 #[test]
+#[ignore = "full tier: slow"]
 fn checks_that_fall_behind_delay_no_user() {
     isolated(|| {
         let database = Arc::default();

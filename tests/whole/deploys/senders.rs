@@ -326,6 +326,7 @@ fn a_page_does_not_get_past_authenticate_by_moving() {
 
 /// Method: the handler cuts the uplink before the acknowledgement is written, until the session has expired.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_push_keeps_its_id_in_a_later_session() {
     for user in ["ana", "guest"] {
         simulate(5, async |dice| {

@@ -39,6 +39,7 @@ fn cost_of_a_message(count: u64) -> [f64; 2] {
 /// Goal: a message costs the same per peer with twenty nodes as with three. If each node promptly confirmed
 /// each message to all others, ten nodes would send twice as many frames.
 #[test]
+#[ignore = "full tier: slow"]
 fn frames_and_bytes_of_a_message_grow_linearly_with_the_nodes() {
     let for_each_further =
         |count: u64| cost_of_a_message(count).map(|cost| cost / (count - 1) as f64);
@@ -294,7 +295,7 @@ fn a_new_link_gets_the_progress_reports_of_all_topics_in_batches() {
 /// Goal: a patient client is hurried whenever a receipt of any node waits for it, and soon left alone again.
 #[test]
 fn a_client_confirms_promptly_exactly_while_a_receipt_waits() {
-    for seed in 0..50 {
+    for seed in 0..seeds(50) {
         let mut dice = crate::proto::dice::Dice::new(seed);
         let mut nodes = Nodes::new([1, 2]);
         let key = patient_client(&mut nodes);
@@ -440,6 +441,7 @@ fn a_push_that_only_its_readers_node_has_survives_the_death_of_its_senders_node(
 ///
 /// Method: lanes are polled only when they are woken or their timers are due, as a node does. Node 3 gets nothing.
 #[test]
+#[ignore = "full tier: slow"]
 fn a_frozen_readers_node_delays_an_acknowledgement_until_the_next_beats() {
     for (is_shared, offset_ms) in (0..100).map(|case| (case >= 50, case % 50)) {
         let mut nodes = busy_cluster();

@@ -115,6 +115,7 @@ fn steps_of_a_crowd(clients: u64, at_once: usize) -> [u64; 2] {
 
 /// Goal: neither the work for a delivery nor the longest hold of the lock grows with the crowd.
 #[test]
+#[ignore = "full tier: slow"]
 fn ten_times_the_clients_cost_the_same_for_each_delivery() {
     // With slices of 4, a room counts as a large topic.
     for at_once in [4, 8] {

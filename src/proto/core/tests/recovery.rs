@@ -6,9 +6,6 @@ use std::{collections::BTreeSet, num::NonZeroUsize};
 use super::*;
 use crate::proto::{Detachment, Offsets, dice::Dice};
 
-/// How many seeds are tried.
-const SEEDS: u64 = 100;
-
 /// A client of Socket.IO, on one of three nodes whose logs are short.
 struct Listener {
     nodes: Nodes,
@@ -160,7 +157,8 @@ impl Listener {
 #[test]
 fn a_client_has_recovered_exactly_if_it_missed_nothing() {
     let (mut recoveries, mut losses) = (0, 0);
-    for seed in 0..SEEDS {
+    let seeds = seeds(100);
+    for seed in 0..seeds {
         let mut listener = Listener::new(seed);
         for _ in 0..80 {
             if listener.dice.chance(650) {
@@ -187,5 +185,5 @@ fn a_client_has_recovered_exactly_if_it_missed_nothing() {
         }
         assert!(heard.iter().eq(&BTreeSet::from_iter(listener.published)), "seed {seed}");
     }
-    assert!(recoveries > 100 && losses > 100, "{recoveries} recoveries and {losses} losses");
+    assert!(recoveries > seeds && losses > seeds, "{recoveries} recoveries and {losses} losses");
 }

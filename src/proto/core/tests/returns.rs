@@ -133,8 +133,7 @@ fn a_session_keeps_its_gap_when_the_publisher_is_long_dead() {
 #[test]
 fn under_restarts_no_loss_is_silent_and_no_gap_is_false() {
     let mut wrong = Vec::new();
-    let seeds = std::env::var("SEEDS").map_or(30, |seeds| seeds.parse().unwrap());
-    for seed in 0..seeds {
+    for seed in 0..seeds(30) {
         let mut dice = Dice::new(seed);
         let mut cluster = Cluster::new();
         cluster.limits.dead_kept = Duration::from_secs([3, 8, 20][dice.below(3)]);

@@ -118,7 +118,7 @@ impl Story {
 #[test]
 fn a_channel_keeps_its_order_and_waits_for_no_other() {
     let mut overlaps = 0;
-    for seed in 0..std::env::var("SEEDS").map_or(50, |seeds| seeds.parse().unwrap()) {
+    for seed in 0..seeds(50) {
         println!("seed {seed}");
         let mut dice = Dice::new(seed);
         let mut story = Story::new();

@@ -102,7 +102,7 @@ impl Story {
 
 #[test]
 fn each_push_runs_once_however_frames_overtake_each_other() {
-    for seed in 0..std::env::var("SEEDS").map_or(100, |seeds| seeds.parse().unwrap()) {
+    for seed in 0..seeds(100) {
         let mut dice = Dice::new(seed);
         let mut story = Story::new(seed);
         let choices = dice.between(10, 60);
@@ -176,7 +176,7 @@ fn a_node_that_has_lagged_does_not_send_the_newest_connection_away_for_good() {
 /// the seeds, the client's first node has died meanwhile.
 #[test]
 fn a_node_that_catches_up_runs_no_push_again() {
-    for seed in 0..std::env::var("SEEDS").map_or(100, |seeds| seeds.parse().unwrap()) {
+    for seed in 0..seeds(100) {
         let mut dice = Dice::new(seed);
         let mut story = Story { step_bytes: 1, ..Story::new(seed) };
         story.cut_off(NODES);

@@ -1,10 +1,10 @@
-//! Short runs of `examples/torture`, which injects faults into real processes.
+//! Short runs of `torture/main.rs`, which injects faults into real processes.
 
 use std::process::Command;
 
 use crate::support::example;
 
-/// Runs the example, which fails if a promise was broken.
+/// Runs the program, which fails if a promise was broken.
 fn torture(args: &[&str]) {
     example("chat"); // The nodes that it starts.
     let status =

@@ -2,15 +2,6 @@
 //!
 //! Some tests need Node, Chromium, Python or proxies, which `bash tests/all.sh` installs.
 
-#![cfg_attr(
-    not(target_os = "linux"),
-    allow(dead_code, unused_imports, reason = "some tests are left out here")
-)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod autobahn;
 #[cfg(all(feature = "client", feature = "sim", feature = "socketio"))]
 mod backlogs;

@@ -1,7 +1,7 @@
 //! Tortures a cluster of real processes, and judges what its clients saw.
 //!
 //! ```text
-//! cargo build --release --examples --features client
+//! cargo build --release --package exosphere --package exosphere-external-tests --example chat --example torture
 //! target/release/examples/torture [--rounds N] [--messages N] [--nodes N] [--fault kill|drain|stop|all|partition|split]
 //!                                 [--store] [--rate N] [--seed N] [--log FILE] [--upgrade-from FILE]
 //! ```

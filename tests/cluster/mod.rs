@@ -1,14 +1,5 @@
 //! Nodes that form a cluster, fail, return, restart and are upgraded. Most of them are real processes.
 
-#![cfg_attr(
-    not(target_os = "linux"),
-    allow(dead_code, unused_imports, reason = "some tests are left out here")
-)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 #[cfg(all(unix, feature = "nats", feature = "redis"))]
 mod backplane;
 mod balancers;
@@ -42,8 +33,6 @@ mod released_stores;
 mod rollout;
 mod store;
 mod strangers;
-#[cfg(all(unix, feature = "client"))]
-mod torture;
 mod upgrade;
 #[cfg(all(unix, feature = "cli", feature = "control"))]
 mod vendor;

@@ -1,14 +1,5 @@
 //! Tower Control: its HTTP API, its console in Chromium, its metrics, and the program `exosphere`.
 
-#![cfg_attr(
-    not(target_os = "linux"),
-    allow(dead_code, unused_imports, reason = "some tests are left out here")
-)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod api;
 mod backends;
 #[cfg(feature = "live")]

@@ -1,14 +1,5 @@
 //! The library as applications use it, including user-reported problems, error messages and the manual.
 
-#![cfg_attr(
-    not(target_os = "linux"),
-    allow(dead_code, unused_imports, reason = "some tests are left out here")
-)]
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
-
-#[path = "../support/mod.rs"]
-mod support;
-
 mod access;
 mod app;
 #[cfg(feature = "control")]
