@@ -6,6 +6,9 @@ import { BOARD, reduce, REDUCERS } from "./board.mjs";
 
 const LONG = "x".repeat(1_048_000);
 
+/** Returns the bytes with which an idle client answers this many heartbeats. Only an event stream needs a request for that. */
+const answersTo = (heartbeats, { transport }) => (transport === "sse" ? heartbeats * '{"confirm":0}'.length : 0);
+
 export const ON_EACH_TRANSPORT = {
   async "a page goes on at a node that was started later, and comes back to its own"({ open, clock, cluster, line }) {
     const counts = [];
@@ -169,7 +172,7 @@ export const ON_EACH_TRANSPORT = {
     await clock.pass(36_000); // The page confirms the answer 6 s late.
     const { up } = line.sent;
     await clock.pass(60_000);
-    assert.deepEqual([call.answer, hellos.length, line.sent.up - up], [null, 1, 0]);
+    assert.deepEqual([call.answer, hellos.length, line.sent.up - up], [null, 1, answersTo(2, client)]);
   },
 
   async "a line that dies while idle is noticed within 35 s"({ open, clock, cluster, line }) {
@@ -181,12 +184,12 @@ export const ON_EACH_TRANSPORT = {
     assert.equal(client.state, "reconnecting");
   },
 
-  async "an idle page sends nothing"({ open, clock, line }) {
+  async "an idle page only answers heartbeats"({ open, clock, line }) {
     const { client } = await open();
     await clock.pass(10_000);
     const { up } = line.sent;
     await clock.pass(600_000);
-    assert.deepEqual([client.state, line.sent.up - up], ["connected", 0]);
+    assert.deepEqual([client.state, line.sent.up - up], ["connected", answersTo(24, client)]);
   },
 
   async "a lively topic does not keep a question open"({ open, clock, cluster }) {

@@ -3,7 +3,7 @@
 //! | excuse | for which warning | how long |
 //! |---|---|---|
 //! | a crash or a cut | that the node has died, or that a push waits for it | until [`NOTICED_WITHIN`] after the fault |
-//! | the same | `alone` or `peers`, if they name the node's address | until the node is back, and has had that time |
+//! | the same | `alone`, `peers` or `missing`, if they name the node's address | until the node is back, and has had that time |
 //! | the same | any warning of that node itself | until that time after the fault |
 //! | the same | that a leaving node waits for a silent peer, but not that it gives up | until that time after the fault |
 //! | a drain over links that lose datagrams | that this node has died or was replaced | until that time after its end |
@@ -114,7 +114,7 @@ fn explains(fault: &Fault<Instant>, warning: &str) -> bool {
         fault.began_at.elapsed() < NOTICED_WITHIN
     } else if !is_named {
         false
-    } else if is_kind("alone") || is_kind("peers") {
+    } else if is_kind("alone") || is_kind("peers") || is_kind("missing") {
         fault.ended_at.is_none_or(|ended| ended.elapsed() < NOTICED_WITHIN)
     } else if is_kind("push_wait") {
         fault.began_at.elapsed() < NOTICED_WITHIN + INCIDENT_STANDS
