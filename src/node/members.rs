@@ -99,6 +99,7 @@ impl Node {
         let seat = mesh.enforcer().map(|enforcer| enforcer.lock().seat_status().borrow().clone());
         MemberFacts {
             addr: mesh.addr(),
+            live_addrs: roster.members().iter().map(|member| member.addr).collect(),
             is_admitted: matches!(seat, None | Some(SeatStatus::Granted | SeatStatus::Standby(_))),
             is_link_overdue: clock::now() >= self.inner.started_at + LINKS_WITHIN,
             earlier_peers: self.earlier_peers(roster).map(|peer| (peer.id, peer.addr)).collect(),
@@ -188,8 +189,8 @@ pub(super) fn warnings(
     let held = held_since.is_some_and(is_lasting).then(|| {
         format!(
             "a store may be outdated, so its open calls, jobs and timers wait until more than half of its members are \
-             back: start the missing nodes, or dismiss them. After {session_time:?}, those calls are dropped, and the \
-             rest goes on"
+             back: start the missing nodes, or dismiss them. After a dismissal or {session_time:?}, those calls \
+             are dropped, and a timer that has fired elsewhere may fire again"
         )
     });
     let minimum = (is_below && hub.join_status().is_unfit_for(Unfit::TooFewNodes)).then(|| {

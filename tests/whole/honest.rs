@@ -20,7 +20,7 @@ use crate::{check_seeds, simulate, variable};
 const TEST: &str = "honest::nodes_report_what_is_so_and_no_store_repeats_work";
 
 const COUNTED: &[&str] =
-    &["crashes", "deploys", "splits", "old_disks", "survivors", "minimums", "stops"];
+    &["crashes", "deploys", "restarts", "splits", "old_disks", "survivors", "minimums", "stops"];
 
 #[test]
 #[ignore = "full tier: slow"]

@@ -25,7 +25,8 @@ impl Mesh {
     /// one to answer. Returns how many messages and pushes no peer has received.
     pub(super) async fn hand_over(&self, step: Duration, end: Instant) -> usize {
         let hub = &self.local.hub;
-        let applied = hub.with(|core, _| {
+        let applied = hub.with(|core, now| {
+            core.mark_member_left(core.id(), now);
             core.begin_leaving();
             core.replica().applied().clone()
         });

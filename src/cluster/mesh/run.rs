@@ -357,7 +357,7 @@ impl MeshTask {
             for (node, (_, departure)) in departed_nodes {
                 core.record_departure(node);
                 if departure == Departure::Left {
-                    core.remove_member(node, now);
+                    core.mark_member_left(node, now);
                 }
             }
         }));

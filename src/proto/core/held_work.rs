@@ -84,8 +84,9 @@ impl Core {
     }
 
     pub(super) fn begin_hold_if_due(&mut self, now: Instant) {
-        if self.hold.is_none() && self.members.has_unaccounted(&self.peers.liveness) {
-            self.hold = Some(Hold::new(now));
+        if self.members.has_unaccounted(&self.peers.liveness) {
+            self.hold.get_or_insert_with(|| Hold::new(now));
+            self.members.handle_hold(&self.peers.liveness, now);
         }
     }
 

@@ -30,9 +30,6 @@ impl Core {
     /// Makes this node refuse new work, because it is about to leave and peers might not receive that work.
     /// Once [`has_handed_over`](Self::has_handed_over) is true, peers have everything accepted earlier.
     pub fn begin_leaving(&mut self) {
-        if let Some(now) = self.now {
-            self.remove_member(self.id, now);
-        }
         self.leaving = true;
         if let Some(now) = self.now {
             self.check_exclusives(now); // Their last positions belong to what is handed over.

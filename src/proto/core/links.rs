@@ -191,7 +191,7 @@ impl Core {
             }
             Frame::Goodbye => {
                 self.handle_node_lost(peer, Loss::Stopped, now);
-                self.remove_member(peer, now);
+                self.mark_member_left(peer, now);
             }
             Frame::GracePeriods(periods) => {
                 let grace = self.limits.presence_grace;

@@ -21,6 +21,8 @@ use crate::{
 pub(crate) struct MemberFacts {
     /// The address of this node.
     pub(crate) addr: SocketAddr,
+    /// The addresses of all live nodes.
+    pub(crate) live_addrs: Vec<SocketAddr>,
     /// False while the licence may still refuse this node.
     pub(crate) is_admitted: bool,
     /// True if this node has waited long enough for its links.
@@ -43,6 +45,7 @@ impl Core {
         if self.leaving || self.restoring.is_some() {
             return;
         }
+        self.members.handle_live_addrs(&facts.live_addrs);
         self.edit_members(self.members.mark_dead(&self.peers.liveness), now);
         self.check_hold(now);
         if let Some(time) = facts.forget_lost_after {
@@ -63,7 +66,14 @@ impl Core {
         }
     }
 
-    /// Removes a member that has left on purpose, or that the licence has refused.
+    /// Records that a member leaves on purpose, which may be this node.
+    pub(crate) fn mark_member_left(&mut self, node: NodeId, now: Instant) {
+        if !self.leaving {
+            self.edit_members(Vec::from_iter(self.members.mark_left(node)), now);
+        }
+    }
+
+    /// Removes a member that the licence has refused, or that an operator has dismissed.
     pub(crate) fn remove_member(&mut self, node: NodeId, now: Instant) {
         if self.members.contains(node) && !self.leaving {
             self.edit_members(vec![MemberEdit::Remove(node)], now);
@@ -86,8 +96,8 @@ impl Core {
 
     /// Returns the members that have gone without a goodbye.
     pub(crate) fn missing_members(&self, now: Instant) -> Vec<MissingMember> {
-        let unaccounted_since = self.hold.as_ref().and_then(|hold| hold.lasting_since(now));
-        self.members.missing(&self.peers.liveness, unaccounted_since, now)
+        let has_waited = self.hold.as_ref().is_some_and(|hold| hold.lasting_since(now).is_some());
+        self.members.missing(&self.peers.liveness, has_waited, now)
     }
 
     /// Returns the members that are missing, and those that have left or were replaced within `time`.

@@ -1,14 +1,16 @@
 //! [`MemberRecords`]: one replicated record for each member of the cluster, so that every node knows who is missing.
 //!
 //! ```text
-//!            it has caught up             a peer sees it die
-//!   unknown -----------------> recorded -------------------> lost
-//!      ^                        |    ^                        | |
-//!      |     it says goodbye    |    +------------------------+ |
-//!      +------------------------+          it is alive          |
-//!      +--------------------------------------------------------+
-//!             a newcomer replaces it, or an operator dismisses it
+//!            it has caught up            a peer sees it die
+//!   unknown -----------------> present --------------------> lost ---+
+//!                               |   ^       it is alive       |      |  a newcomer takes its place,
+//!                               |   +-------------------------+      +-> or an operator dismisses it
+//!                               +--------------------------> left ---+
+//!                                        it says goodbye
 //! ```
+//!
+//! A member that has left is not missing. Its record keeps its place, so that its successor does not take that of a
+//! lost member. Each newcomer takes a place if there is one, so the records never outnumber the cluster at its largest.
 //!
 //! A member is *unaccounted for* if it is absent, this node has never had a link to it, and nobody has marked it as
 //! lost. Then nobody here knows what it did last: see [`Hold`](super::hold::Hold).
@@ -38,6 +40,9 @@ pub(crate) struct MemberRecords {
     own_record: Option<MemberRecord>,
     /// The nodes to which this one has had a link.
     met: BTreeSet<NodeId>,
+    /// Since when this node has waited for each member that was unaccounted for.
+    awaited_since: SmallMap<NodeId, Instant>,
+    live_addrs: Vec<SocketAddr>,
 }
 
 /// What the cluster remembers of one member.
@@ -49,7 +54,16 @@ pub(crate) struct MemberRecord {
     predecessor: Option<NodeId>,
     /// True if it has started from its predecessor's store.
     has_returned: bool,
-    is_lost: bool,
+    state: Standing,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Standing {
+    #[default]
+    Present,
+    Lost,
+    Left,
 }
 
 /// A change of a member's record.
@@ -71,7 +85,14 @@ pub(crate) struct MissingMember {
 
 impl MemberRecords {
     pub(crate) fn new(own: NodeId) -> Self {
-        Self { own, all: SmallMap::new(), own_record: None, met: BTreeSet::new() }
+        Self {
+            own,
+            all: SmallMap::new(),
+            own_record: None,
+            met: BTreeSet::new(),
+            awaited_since: SmallMap::new(),
+            live_addrs: Vec::new(),
+        }
     }
 
     /// Reads the record `name` again, which has changed.
@@ -84,6 +105,21 @@ impl MemberRecords {
             Some(member) => self.all.insert(node, member),
             None => self.all.remove(&node),
         };
+        if !self.contains(node) {
+            self.awaited_since.remove(&node);
+        }
+    }
+
+    pub(crate) fn handle_live_addrs(&mut self, addrs: &[SocketAddr]) {
+        addrs.clone_into(&mut self.live_addrs);
+    }
+
+    /// Notes that this node begins to wait for the members that are unaccounted for.
+    pub(crate) fn handle_hold(&mut self, liveness: &Liveness, now: Instant) {
+        let unaccounted: Vec<_> = self.unaccounted(liveness).map(|(node, _)| node).collect();
+        for node in unaccounted {
+            self.awaited_since.get_or_insert(node, now);
+        }
     }
 
     pub(crate) fn handle_link(&mut self, peer: NodeId, liveness: &Liveness) {
@@ -91,16 +127,18 @@ impl MemberRecords {
             self.all.contains_key(&node) || liveness.is_live(node) || liveness.is_dead(node)
         });
         self.met.insert(peer);
+        self.awaited_since.remove(&peer);
     }
 
-    /// Takes the place of the first of a store's `writers` that is an absent member.
+    /// Takes the place of the first of a store's `writers` that has a record.
     pub(crate) fn replace_writer(
         &mut self,
         writers: &[NodeId],
         addr: SocketAddr,
         liveness: &Liveness,
     ) -> Vec<MemberEdit> {
-        let Some(&writer) = writers.iter().find(|&&writer| self.is_absent(writer, liveness)) else {
+        let has_place = |writer: NodeId| self.all.contains_key(&writer) && liveness.is_lost(writer);
+        let Some(&writer) = writers.iter().find(|&&writer| has_place(writer)) else {
             return Vec::new();
         };
         let record = MemberRecord { has_returned: true, ..MemberRecord::new(addr, Some(writer)) };
@@ -108,8 +146,8 @@ impl MemberRecords {
         vec![MemberEdit::Set(self.own, record), MemberEdit::Remove(writer)]
     }
 
-    /// Writes this node's record, or corrects it. A node without a predecessor takes the place of a lost member that it
-    /// has never met. If its predecessor is alive, or a lower id has chosen the same one, it takes any lost member's.
+    /// Writes this node's record, or corrects it. A node without a predecessor takes a free place of a member that it has
+    /// never met. If its predecessor is alive, or a lower id has chosen the same one, it takes any free place.
     pub(crate) fn record_self(&mut self, addr: SocketAddr, liveness: &Liveness) -> Vec<MemberEdit> {
         let mut record = self.own_record.take().unwrap_or_default();
         record.address = addr.to_string();
@@ -140,8 +178,8 @@ impl MemberRecords {
         liveness: &Liveness,
     ) -> Vec<MemberEdit> {
         match self.all.get(&peer) {
-            Some((record, _)) if record.is_lost => {
-                vec![MemberEdit::Set(peer, MemberRecord { is_lost: false, ..record.clone() })]
+            Some((record, _)) if record.state == Standing::Lost => {
+                vec![MemberEdit::Set(peer, record.with_state(Standing::Present))]
             }
             Some(_) => Vec::new(),
             None => {
@@ -151,6 +189,12 @@ impl MemberRecords {
                 edits
             }
         }
+    }
+
+    /// Marks a member that leaves on purpose.
+    pub(crate) fn mark_left(&self, node: NodeId) -> Option<MemberEdit> {
+        let (record, _) = self.all.get(&node).filter(|_| self.contains(node))?;
+        Some(MemberEdit::Set(node, record.with_state(Standing::Left)))
     }
 
     /// Marks the members as lost that this node has seen die.
@@ -172,7 +216,7 @@ impl MemberRecords {
         now: Instant,
     ) -> Vec<MemberEdit> {
         let overdue = self.absent(liveness).filter(|(_, record, since)| {
-            record.is_lost && now.saturating_duration_since(*since) >= time
+            record.state == Standing::Lost && now.saturating_duration_since(*since) >= time
         });
         overdue.map(|(node, ..)| MemberEdit::Remove(node)).collect()
     }
@@ -181,8 +225,9 @@ impl MemberRecords {
         self.all.is_empty()
     }
 
+    /// Returns whether `node` is a member that has not left.
     pub(crate) fn contains(&self, node: NodeId) -> bool {
-        self.all.contains_key(&node)
+        self.all.get(&node).is_some_and(|(record, _)| record.state != Standing::Left)
     }
 
     pub(crate) fn has_own_record(&self) -> bool {
@@ -215,42 +260,52 @@ impl MemberRecords {
             && self.all.iter().filter(is_back).count() > self.unaccounted(liveness).count()
     }
 
-    /// Returns the missing members. Those that are unaccounted for count from `unaccounted_since`, if that is set.
+    /// Returns the missing members. Those that are unaccounted for count only if `has_waited` is true.
     pub(crate) fn missing(
         &self,
         liveness: &Liveness,
-        unaccounted_since: Option<Instant>,
+        has_waited: bool,
         now: Instant,
     ) -> Vec<MissingMember> {
-        let missing = self.absent(liveness).filter_map(|(id, record, set_at)| {
-            let since = if record.is_lost {
-                set_at
+        let absent = self.absent(liveness).filter(|(_, record, _)| !self.has_successor(record));
+        let missing = absent.filter_map(|(id, record, set_at)| {
+            let awaited_since = self.awaited_since.get(&id).copied();
+            let since = if record.state == Standing::Lost {
+                awaited_since.unwrap_or(set_at)
             } else if self.met.contains(&id) {
                 now
             } else {
-                unaccounted_since?
+                awaited_since.filter(|_| has_waited)?
             };
             Some(MissingMember { id, address: record.address.clone(), since })
         });
         missing.collect()
     }
 
-    /// Returns the lost member at `address`, or else the one that was lost first.
+    /// Returns whether a node runs at a lost member's address. It takes that member's place once it has caught up.
+    fn has_successor(&self, record: &MemberRecord) -> bool {
+        record.state == Standing::Lost
+            && record.address.parse().is_ok_and(|addr| self.live_addrs.contains(&addr))
+    }
+
+    /// Returns the member that is lost or has left at `address`, or else the one that went last.
     fn choose_predecessor(
         &self,
         address: &str,
         is_eligible: impl Fn(NodeId) -> bool,
         liveness: &Liveness,
     ) -> Option<NodeId> {
-        let lost =
-            self.absent(liveness).filter(|(node, record, _)| record.is_lost && is_eligible(*node));
-        let first = lost.min_by_key(|(_, record, since)| (record.address != address, *since));
-        first.map(|(node, ..)| node)
+        let gone = self.all.iter().filter(|&(&node, (record, _))| {
+            record.state != Standing::Present && liveness.is_lost(node) && is_eligible(node)
+        });
+        let last = gone.max_by_key(|(_, (record, since))| (record.address == address, *since));
+        last.map(|(&node, _)| node)
     }
 
     fn unaccounted(&self, liveness: &Liveness) -> impl Iterator<Item = (NodeId, &MemberRecord)> {
         let absent = self.absent(liveness).map(|(node, record, _)| (node, record));
-        absent.filter(|(node, record)| !record.is_lost && !self.met.contains(node))
+        absent
+            .filter(|(node, record)| record.state == Standing::Present && !self.met.contains(node))
     }
 
     fn absent(
@@ -258,7 +313,7 @@ impl MemberRecords {
         liveness: &Liveness,
     ) -> impl Iterator<Item = (NodeId, &MemberRecord, Instant)> {
         let all = self.all.iter().map(|(&node, (record, since))| (node, record, *since));
-        all.filter(|(node, ..)| liveness.is_lost(*node))
+        all.filter(|(node, record, _)| record.state != Standing::Left && liveness.is_lost(*node))
     }
 }
 
@@ -273,6 +328,11 @@ impl MemberRecord {
     }
 
     fn mark_lost(&self, node: NodeId) -> Option<MemberEdit> {
-        (!self.is_lost).then(|| MemberEdit::Update(node, Self { is_lost: true, ..self.clone() }))
+        let is_present = self.state == Standing::Present;
+        is_present.then(|| MemberEdit::Update(node, self.with_state(Standing::Lost)))
+    }
+
+    fn with_state(&self, state: Standing) -> Self {
+        Self { state, ..self.clone() }
     }
 }

@@ -40,12 +40,13 @@ pub(super) async fn run(mut dice: Dice) -> Site {
         story.until_all_is_well().await;
     }
     for _ in 0..3 {
-        match story.dice.below(8) {
+        match story.dice.below(9) {
             0 | 1 => story.crash().await,
             2 => story.deploy().await,
             3 => story.split().await,
             4 => story.outlive().await,
             5 => story.stop_all().await,
+            6 => story.stop_in_turn().await,
             _ => story.start_old_disk_first().await,
         }
         story.until_all_is_well().await;
@@ -56,15 +57,14 @@ pub(super) async fn run(mut dice: Dice) -> Site {
 impl Story {
     /// A machine crashes. Another one may restart meanwhile. Then it returns, is replaced, or is dismissed.
     async fn crash(&mut self) {
-        let (lost, other) = self.pick_two();
+        let (lost, mut other) = self.pick_two();
         let old = self.site.image(lost).await;
         sleep(self.dice.between(Duration::ZERO, 5 * SECOND)).await;
         let (id, image) = (self.id(lost), self.power_off(lost).await);
         self.until_missing(&self.running(), &[lost]).await;
-        if self.dice.happens(500) && self.running().len() > self.site.minimum {
-            let image = self.power_off(other).await;
-            sleep(self.dice.between(Duration::ZERO, 4 * SECOND)).await;
-            self.start(other, image).await;
+        if self.running().len() > self.site.minimum {
+            other = self.restart(other).await;
+            sleep(NOTICED_WITHIN).await;
             self.until_missing(&self.running(), &[lost]).await;
         }
         match self.dice.below(4) {
@@ -81,6 +81,21 @@ impl Story {
                 self.add_machine().await;
             }
         }
+    }
+
+    /// Restarts a machine after a crash or a drain, or replaces it. Returns the machine that runs then.
+    async fn restart(&mut self, machine: usize) -> usize {
+        let way = self.dice.below(4);
+        self.step("restarts", format!("{machine} restarts in way {way}"));
+        let image =
+            if way == 0 { self.power_off(machine).await } else { self.drain(machine).await };
+        sleep(self.dice.between(Duration::ZERO, 4 * SECOND)).await;
+        match way {
+            0 | 1 => self.start(machine, image).await,
+            2 => self.site.start(machine, None).await,
+            _ => return self.add_machine().await,
+        }
+        machine
     }
 
     /// Replaces each machine by one with a new address and an empty disk.
@@ -162,6 +177,21 @@ impl Story {
         }
         self.until_missing(&[last], &Vec::from_iter(stopped.iter().map(|(it, _)| *it))).await;
         self.start_in_any_order(stopped).await;
+    }
+
+    /// The machines are drained in turn. All but the last one start again, and those are a majority.
+    async fn stop_in_turn(&mut self) {
+        self.step("stops", "the machines are drained in turn".to_owned());
+        let mut stopped = Vec::new();
+        for machine in self.shuffled(self.running()) {
+            stopped.push((machine, self.drain(machine).await));
+        }
+        let (last, image) = stopped.pop().unwrap();
+        self.start_in_any_order(stopped).await;
+        if self.running().len() > 1 {
+            self.until("held: a majority waits", |story| !story.site.lock().jobs.is_empty()).await;
+        }
+        self.start(last, image).await;
     }
 
     /// All machines are drained at once, and one of them starts first.
@@ -317,6 +347,11 @@ impl Story {
         self.step("crashes", format!("{machine} crashes"));
         self.site.cluster.crash(machine);
         image
+    }
+
+    async fn drain(&self, machine: usize) -> Image {
+        self.site.cluster.drain(machine).await;
+        self.site.disk(machine)
     }
 
     /// Returns the kinds and texts of a node's warnings. Virtual time makes a real disk look stalled.
