@@ -79,7 +79,7 @@ function showFailedCalls(failed, { items, unanswered, outdated, gone }) {
   const count = sum(items, (handler) => handler.failed);
   const worst = items.reduce((most, handler) => (handler.failed > most.failed ? handler : most), items[0]);
   const isPartial = unanswered.length + outdated.length + gone.length > 0;
-  const span = isPartial ? "in 5 min, on some nodes" : "in five minutes";
+  const span = isPartial ? "at least, in 5 min" : "in five minutes";
   failed.update(number(count), count > 0 ? `${span}, most in ${worst.name}` : span, count > 0 ? "bad" : null);
 }
 

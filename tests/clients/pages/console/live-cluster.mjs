@@ -167,7 +167,7 @@ async function drive(browser, crowd) {
     await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=active]").length === 3);
     const began = performance.now();
     process.kill(Number(pidB), "SIGKILL");
-    await page.waitForFunction(() => document.querySelectorAll(".planet-node:is([data-state=gone], [data-state=missing], [data-state=silent])").length === 1, null, { polling: 20 });
+    await page.waitForFunction(() => document.querySelectorAll(".planet-node:is([data-state=gone], [data-state=silent])").length === 1, null, { polling: 20 });
     lostMs = Math.round(performance.now() - began);
     check(lostMs <= LOST_MS, `it took ${lostMs} ms`);
     await page.screenshot({ path: path.join(shots, "lost.png") });
@@ -203,7 +203,7 @@ async function drive(browser, crowd) {
 }
 
 async function checkLabels(page) {
-  await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=missing]").length === 2);
+  await page.waitForFunction(() => document.querySelectorAll(".planet-node[data-state=gone]").length === 2);
   const { id } = (await ask(controlA, "cluster")).nodes.find((node) => node.self);
   assert.equal(await page.getByText("(this one)").textContent(), `${id.slice(0, 8)} (this one)`);
   assert.doesNotMatch(await page.textContent("#whoami"), /admin.*admin/);
