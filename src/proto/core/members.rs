@@ -47,12 +47,16 @@ impl Core {
         }
         self.members.handle_live_addrs(&facts.live_addrs);
         self.edit_members(self.members.mark_dead(&self.peers.liveness), now);
+        // A member that was just killed still counts as alive, but has no link. Its successor waits for its death.
+        let has_met_all = facts.is_link_overdue || self.peers.live().all(|peer| peer.linked);
+        // An earlier version marks no member that it sees die, and holds no work back.
+        if !facts.earlier_peers.is_empty() && has_met_all && !self.lacks_backlog() {
+            self.edit_members(self.members.mark_unaccounted(&self.peers.liveness), now);
+        }
         self.check_hold(now);
         if let Some(time) = facts.forget_lost_after {
             self.edit_members(self.members.forget_lost(time, &self.peers.liveness, now), now);
         }
-        // A member that was just killed still counts as alive, but has no link. Its successor waits for its death.
-        let has_met_all = facts.is_link_overdue || self.peers.live().all(|peer| peer.linked);
         let knows_members = has_met_all && self.hold.is_none() && !self.lacks_backlog();
         let is_in_cluster = !self.is_alone() || !self.members.is_empty();
         if self.members.has_own_record() || facts.is_admitted && is_in_cluster && knows_members {
