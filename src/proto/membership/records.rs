@@ -55,6 +55,8 @@ pub(crate) struct MemberRecord {
     /// True if it has started from its predecessor's store.
     has_returned: bool,
     state: Standing,
+    /// Higher for a member that has gone later. A newcomer cannot tell that from when it got the records.
+    departure: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -179,7 +181,10 @@ impl MemberRecords {
     ) -> Vec<MemberEdit> {
         match self.all.get(&peer) {
             Some((record, _)) if record.state == Standing::Lost => {
-                vec![MemberEdit::Set(peer, record.with_state(Standing::Present))]
+                vec![MemberEdit::Set(
+                    peer,
+                    MemberRecord { state: Standing::Present, ..record.clone() },
+                )]
             }
             Some(_) => Vec::new(),
             None => {
@@ -194,18 +199,20 @@ impl MemberRecords {
     /// Marks a member that leaves on purpose.
     pub(crate) fn mark_left(&self, node: NodeId) -> Option<MemberEdit> {
         let (record, _) = self.all.get(&node).filter(|_| self.contains(node))?;
-        Some(MemberEdit::Set(node, record.with_state(Standing::Left)))
+        Some(MemberEdit::Set(node, self.departed(record, Standing::Left)))
     }
 
     /// Marks the members as lost that this node has seen die.
     pub(crate) fn mark_dead(&self, liveness: &Liveness) -> Vec<MemberEdit> {
         let dead = self.absent(liveness).filter(|(node, ..)| self.met.contains(node));
-        dead.filter_map(|(node, record, _)| record.mark_lost(node)).collect()
+        dead.filter_map(|(node, record, _)| self.mark_lost(node, record)).collect()
     }
 
     /// Marks the members as lost that are unaccounted for.
     pub(crate) fn mark_unaccounted(&self, liveness: &Liveness) -> Vec<MemberEdit> {
-        self.unaccounted(liveness).filter_map(|(node, record)| record.mark_lost(node)).collect()
+        self.unaccounted(liveness)
+            .filter_map(|(node, record)| self.mark_lost(node, record))
+            .collect()
     }
 
     /// Removes the members that have been lost for `time`.
@@ -282,6 +289,17 @@ impl MemberRecords {
         missing.collect()
     }
 
+    fn mark_lost(&self, node: NodeId, record: &MemberRecord) -> Option<MemberEdit> {
+        let is_present = record.state == Standing::Present;
+        is_present.then(|| MemberEdit::Update(node, self.departed(record, Standing::Lost)))
+    }
+
+    /// Returns the record of a member that has gone after all others.
+    fn departed(&self, record: &MemberRecord, state: Standing) -> MemberRecord {
+        let last = self.all.values().map(|(other, _)| other.departure).max().unwrap_or(0);
+        MemberRecord { state, departure: last.saturating_add(1), ..record.clone() }
+    }
+
     /// Returns whether a node runs at a lost member's address. It takes that member's place once it has caught up.
     fn has_successor(&self, record: &MemberRecord) -> bool {
         record.state == Standing::Lost
@@ -298,7 +316,8 @@ impl MemberRecords {
         let gone = self.all.iter().filter(|&(&node, (record, _))| {
             record.state != Standing::Present && liveness.is_lost(node) && is_eligible(node)
         });
-        let last = gone.max_by_key(|(_, (record, since))| (record.address == address, *since));
+        let last =
+            gone.max_by_key(|(_, (record, _))| (record.address == address, record.departure));
         last.map(|(&node, _)| node)
     }
 
@@ -325,14 +344,5 @@ impl MemberRecord {
     /// Encodes the record with the names of its fields, so that a later version can add some.
     pub(crate) fn encode(&self) -> Bytes {
         rmp_serde::to_vec_named(self).expect("writing to memory does not fail").into()
-    }
-
-    fn mark_lost(&self, node: NodeId) -> Option<MemberEdit> {
-        let is_present = self.state == Standing::Present;
-        is_present.then(|| MemberEdit::Update(node, self.with_state(Standing::Lost)))
-    }
-
-    fn with_state(&self, state: Standing) -> Self {
-        Self { state, ..self.clone() }
     }
 }
