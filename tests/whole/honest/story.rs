@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use exosphere::NodeId;
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 
 use super::site::{Image, LINE, MACHINES, Site, TIMERS};
@@ -194,17 +194,18 @@ impl Story {
         self.start(last, image).await;
     }
 
-    /// All machines are drained at once, and one of them starts first.
+    /// All machines are drained at once, and the one that has ended last starts first.
     async fn stop_all(&mut self) {
-        let all = self.shuffled(self.running());
         self.step("stops", "all machines are drained".to_owned());
-        join_all(all.iter().map(|&machine| self.site.cluster.drain(machine))).await;
-        self.start(all[0], self.site.disk(all[0])).await;
+        let drain = async |machine| (machine, self.drain(machine).await);
+        let draining = FuturesUnordered::from_iter(self.running().into_iter().map(drain));
+        let mut stopped: Vec<_> = draining.collect().await;
+        let (last, image) = stopped.pop().unwrap();
+        self.start(last, image).await;
         sleep(NOTICED_WITHIN).await;
-        let missing = self.site.cluster.node(all[0]).missing_members();
+        let missing = self.site.cluster.node(last).missing_members();
         self.check(missing.is_empty(), format!("honest: drained nodes are missing: {missing:?}"));
-        let others = all[1..].iter().map(|&machine| (machine, self.site.disk(machine)));
-        self.start_in_any_order(others.collect()).await;
+        self.start_in_any_order(stopped).await;
     }
 
     /// A machine crashes with an open call and a timer, which the others finish. After a power cut, it starts first.

@@ -30,6 +30,8 @@ pub(super) struct Expectations<'a> {
     pub(super) most_ready: usize,
     /// True if a pod has crashed. The last node cannot tell that from being cut off.
     pub(super) has_crashed: bool,
+    /// True if a pod has crashed, and no other has started for it.
+    pub(super) has_lost_pod: bool,
 }
 
 impl Expectations<'_> {
@@ -108,6 +110,9 @@ impl Expectations<'_> {
         }
         if self.has_crashed && self.site.pods().len() == 1 {
             kinds.remove("alone");
+        }
+        if self.has_lost_pod {
+            kinds.remove("missing"); // The run `honest` checks when that ends.
         }
         expect("true: the warnings are", kinds, due)
             .map_err(|wrong| format!("{wrong}: {warnings:?}"))

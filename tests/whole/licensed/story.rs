@@ -29,6 +29,7 @@ struct Story {
     steps: StepLog,
     published: usize,
     has_crashed: bool,
+    has_lost_pod: bool,
     most_ready: Arc<Mutex<usize>>,
     /// What the client of the running cluster has seen.
     seen: Arc<Mutex<Vec<String>>>,
@@ -60,6 +61,7 @@ pub(super) async fn run(mut dice: Dice) -> StepLog {
         steps: StepLog::default(),
         published: 0,
         has_crashed: false,
+        has_lost_pod: false,
         most_ready: Arc::default(),
         seen: Arc::default(),
     };
@@ -134,8 +136,10 @@ impl Story {
     async fn check_nodes(&self) -> Outcome {
         sleep(SECOND).await;
         let most_ready = self.site.pods().len().max(*self.most_ready.lock().unwrap());
-        let Self { ref site, ref account, published, has_crashed, .. } = *self;
-        Expectations { site, account, published, most_ready, has_crashed }.settle().await
+        let Self { ref site, ref account, published, has_crashed, has_lost_pod, .. } = *self;
+        Expectations { site, account, published, most_ready, has_crashed, has_lost_pod }
+            .settle()
+            .await
     }
 
     async fn publish(&mut self, pod: usize) {
@@ -362,6 +366,7 @@ impl Story {
         self.site.crash(pod);
         self.has_crashed = true;
         if has_standby {
+            self.has_lost_pod = true;
             self.steps.step("takeovers", format!("pod {pod} crashes beside a standby"));
         } else {
             self.steps.step("crashes", format!("pod {pod} crashes, and another starts"));
