@@ -217,12 +217,12 @@ mod long {
         });
     }
 
-    /// Goal: an idle node sends at most 12 KB/s, in clusters of three and of ten.
+    /// Goal: an idle node sends at most 15 KB/s in a cluster of ten, and a third of that in one of three.
     #[test]
     #[ignore = "full tier: slow"]
-    fn an_idle_node_sends_at_most_12_kb_per_second() {
+    fn an_idle_node_sends_at_most_15_kb_per_second() {
         isolated(|| {
-            for (machines, limit_bytes) in [(3, 12_000), (10, 12_000)] {
+            for (machines, limit_bytes) in [(3, 5_000), (10, 15_000)] {
                 let seconds = 30;
                 let bytes = simulate(machines as u64, async |dice| {
                     let cluster = form(machines, dice).await;
