@@ -1,24 +1,23 @@
-//! Runs the application's handlers. A call from a page passes these files in this order:
+//! Runs the application's handlers. This file gives each session its mailbox, which starts a call when its turn has come.
 //!
-//! 1. This one gives each session its mailbox, which starts the call when its turn has come.
-//! 2. `bound` waits for the client's rate limits.
-//! 3. `pushes` takes the call from the core, and runs it again if it asks for that.
-//! 4. `envelopes` asks the channel's guard, unless `permission_cache` has its answer.
-//! 5. `live/handlers.rs` finds the handler by its name, runs it, and sends its answer.
-//! 6. `failures` records the call for operators, if it has failed at any of these steps.
+//! `call` parses the call, and `run` has the one loop that runs it. The loop's steps are `rates`, `access`, `deadline`,
+//! the handler of a `channel`, and `outcome`. A session's `connection` holds what its calls share.
 //!
 //! `subscriptions` and `reauthorization` decide which channels a client reads.
 
-mod bound;
+mod access;
+mod call;
+mod channel;
+mod connection;
 mod deadline;
-mod envelopes;
-mod failures;
+mod events;
+mod outcome;
 mod permission_cache;
-mod pushes;
+mod rates;
 mod reauthorization;
+mod run;
 mod sockets;
 mod subscriptions;
-mod unstored;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 mod user_inbox;
 mod versions;
@@ -61,7 +60,8 @@ use crate::{
     message::Message,
 };
 
-use bound::BoundSession;
+use channel::Channel;
+use connection::Connection;
 use sockets::BoundSocket;
 
 /// The routes of a node, and the mailboxes of the sessions that are in use.
@@ -143,13 +143,13 @@ impl Routes {
         if let Some(mailbox) = mailboxes.by_session.get(&session).and_then(Weak::upgrade) {
             return Some(mailbox);
         }
-        let bound = BoundSession::new(&self.directory, session, path, principal);
+        let own = Channel::new(&self.directory, session, path, principal);
         #[cfg(any(feature = "grpc", feature = "socketio"))]
-        let bound = bound
-            .or_else(|| BoundSession::for_user_inbox(&self.directory, session, path, principal));
-        let bound = bound?;
-        let create = if bound.is_channel { Mailbox::of_channel } else { Mailbox::new };
-        let mailbox = Arc::new(create(bound, self.directory.clients.clone()));
+        let own =
+            own.or_else(|| Channel::for_user_inbox(&self.directory, session, path, principal));
+        let connection = Connection::new(own?);
+        let create = if connection.is_channel() { Mailbox::of_channel } else { Mailbox::new };
+        let mailbox = Arc::new(create(connection, self.directory.clients.clone()));
         if mailboxes.by_session.len() >= mailboxes.sweep_at {
             mailboxes.by_session.retain(|_, mailbox| mailbox.strong_count() > 0);
             mailboxes.sweep_at = 64 + 2 * mailboxes.by_session.len();
@@ -256,8 +256,8 @@ impl Application for Routes {
         let (id, mailbox) = match session {
             Some(id) => (id, self.session_mailbox(id, permit.topic(), permit.principal())?),
             None => {
-                let bound = BoundSession::for_visitor(&self.directory, permit)?;
-                (bound.id(), Arc::new(Mailbox::new(bound, self.directory.clients.clone())))
+                let visitor = Connection::for_visitor(&self.directory, permit)?;
+                (visitor.id(), Arc::new(Mailbox::new(visitor, self.directory.clients.clone())))
             }
         };
         let (directory, hub) = (&self.directory, &self.directory.hub);
@@ -306,7 +306,14 @@ impl Application for Routes {
         &'a self,
         requester: &'a Requester,
     ) -> BoxFuture<'a, Result<Option<AccessPermit>, Denial>> {
-        Box::pin(self.directory.admit_to_inbox(requester))
+        Box::pin(async move {
+            let Some(user) = &requester.holder().principal else { return Ok(None) };
+            let hub = &self.directory.hub;
+            hub.gate()
+                .admit_to_inbox(hub, &self.directory, requester, &topic_of(user))
+                .await
+                .map(Some)
+        })
     }
 
     /// Passes a plain HTTP request to the handler of its path. Without a `session`, the handler gets a temporary one.
@@ -317,11 +324,12 @@ impl Application for Routes {
         session: Option<SessionId>,
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>> {
-        let bound = match session {
-            Some(id) => BoundSession::new(&self.directory, id, permit.topic(), permit.principal()),
-            None => BoundSession::for_visitor(&self.directory, permit),
+        let connection = match session {
+            Some(id) => Channel::new(&self.directory, id, permit.topic(), permit.principal())
+                .map(Connection::new),
+            None => Connection::for_visitor(&self.directory, permit),
         };
-        Box::pin(async move { bound?.request(request).await })
+        Box::pin(async move { connection?.request(request).await })
     }
 
     /// Asks whether a client may see who is present at its own path, and stores the presence attributes that the guard

@@ -97,13 +97,13 @@ pub(crate) use self::{
     gate::{
         AccessPermit, Allowed, Arrival, BucketOwner, Cause as RefusalCause, Denial, DryRun, Gate,
         GatedMailbox, Granted, GuardedRoute, HeldPage, Intent, REUSED_FOR, RefusedClient,
-        Requester, RouteGuards, UserKeys, Visit, counting_topics,
+        Requester, RouteGuards, UserKeys, Validity, Visit, counting_topics,
     },
     joining::{JoinStatus, Unfit},
     load::{Load, LoadFigures},
     mailbox::{
         AccessNews, BoundHandler, Call, EventReceivers, HandlerCall, HandlerFault, Handlers,
-        Mailbox, MailboxFull, Order,
+        IsIdle, Mailbox, MailboxFull, Order,
     },
     missed_ends::MissedEnd,
     push_scope::{
@@ -474,7 +474,8 @@ impl Hub {
             };
             state.slots.insert(attached.key, slot);
             permit.grant(&mut state.core, attached.session, now);
-            if permit.needs_new_request(self) {
+            // A removal or a recheck may have come too early to find this connection.
+            if !permit.validity(self).is_valid() {
                 let keep_for = state.core.limits().session_kept;
                 state.core.detach(attached.key, Detachment::Resumed, keep_for, now);
                 state.close_rechecked(attached.key);

@@ -8,6 +8,7 @@
 pub(crate) mod event;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod refusal;
+pub(crate) mod scratch;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod surrogates;
 
@@ -22,6 +23,7 @@ use thiserror::Error;
 
 #[cfg(any(feature = "client", feature = "node"))]
 pub use self::refusal::Refusal;
+use self::scratch::Scratch;
 
 /// A message: either text in UTF-8, or bytes. Cheap to clone.
 ///
@@ -175,8 +177,10 @@ impl Message {
     ///
     /// [`JsonError::Write`]: the value cannot be written as JSON.
     pub fn json<T: serde::Serialize + ?Sized>(value: &T) -> Result<Self, JsonError> {
-        let text = serde_json::to_string(value);
-        Ok(Self::text(text.map_err(|error| JsonError::Write { reason: error.to_string() })?))
+        let mut json = Scratch::new();
+        serde_json::to_writer(&mut *json, value)
+            .map_err(|error| JsonError::Write { reason: error.to_string() })?;
+        Ok(Self::of(Content::Text(json.into_bytes())))
     }
 
     /// Reads the value that this message carries as JSON, whether it is text or binary.

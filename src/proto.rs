@@ -50,6 +50,8 @@ mod tools;
 pub mod wire;
 
 #[cfg(feature = "node")]
+pub(crate) use self::core::BegunPush;
+#[cfg(feature = "node")]
 pub(crate) use self::core::MemberFacts;
 pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
 pub use duties::{
@@ -110,6 +112,7 @@ pub use pushing::{
     inbox::{Inbox, InboxMemory, OpenPush},
     post::{Post, PostKey, Posted},
     queues::PushQueue,
+    unconfirmed::CallOutcome,
     watches::{Verdict, WatchKey},
 };
 #[cfg(feature = "node")]

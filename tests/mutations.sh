@@ -347,11 +347,11 @@ search polls soon 'the right to run pushes depends on one frame' pushing/fence.r
 whole channels::rights rights 'a returning client is not checked again' calls/reauthorization.rs \
   's/if topic\.starts_with\(USERS\) \{\n(\s+Ok)/if true {\n$1/'
 whole channels::rights rights 'a consent never ends' calls/permission_cache.rs \
-  's/self\.is_fresh\(now\)\n\s+&& removals == self\.removals/(true || self.is_fresh(now) && removals == self.removals)/'
+  's/self\.is_fresh\(now\)\n\s+&& self\.permit\.validity\(session\.hub\(\)\)\.is_valid\(\)/(true || $&)/'
 whole channels::rights once 'a channel resumes at the end' calls/subscriptions.rs \
   's/from = Some\(position\);//'
-whole channels::rights outcome 'a failed push is not reported' calls/pushes.rs \
-  's/self\.report_failure\(&push\.key, message, failed\);//'
+whole channels::rights outcome 'a failed push is not reported' calls/outcome.rs \
+  's/send_push_failure\(core, .*;//'
 whole channels::rights share 'a greedy user does not give way first' proto/log/topics/fair_share.rs \
   's/self\.drop_largest\(people, .*;//'
 whole channels::rights state 'a change is applied across a hole' client/state/follower.rs \
@@ -370,13 +370,13 @@ whole pushes:: 'one run' 'a new owner does not wait for the runner' proto/pushin
   's/ \|\| !wait\.running\.is_empty\(\)//'
 whole pushes:: 'one run' 'a sign-out drops open pushes' proto/core/session_end.rs \
   's/if !is_elsewhere && self\.is_idle\(session\) \{/if true {/'
-whole pushes:: 'users first' 'requests wait for handlers' calls/bound.rs \
+whole pushes:: 'users first' 'requests wait for handlers' calls/connection.rs \
   's/Order::In\(\*queue\)/Order::SESSION/'
 whole apart:: apart 'channels share a queue' proto/pushing/queues.rs \
   's/Self::Channel\(hash\(topic\)\)/Self::Channel(0)/'
 whole apart:: apart 'any run on another node holds up a channel' proto/core/push_scheduler.rs \
   's/let must_wait = is_taken/let must_wait = !wait.running.is_empty()/'
-whole apart:: deadline 'a withdrawn call runs' calls/envelopes.rs \
+whole apart:: deadline 'a withdrawn call runs' calls/subscriptions.rs \
   's/self\.withdraw_calls\(&request\.withdraw\);//'
 whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' calls/subscriptions.rs \
   's/earlier\.filter\(\|push\| !push\.is_request\(\)\)/$&.take(0)/'

@@ -313,7 +313,7 @@ pub(crate) trait AnyHandler: Send + Sync {
     fn answer_again<'a>(
         &'a self,
         _: &'a Session,
-        _: Call,
+        _: &'a Message,
     ) -> BoxFuture<'a, Option<Result<(), CallError>>> {
         Box::pin(async { None })
     }
@@ -382,7 +382,7 @@ impl<H: Handler> AnyHandler for H {
                 Call::Heartbeat => self.heartbeat(session).await,
                 Call::Detached(why) => self.detached(session, why).await,
                 Call::Resumed => self.resumed(session).await,
-                Call::Push(_) => {} // The caller turns a push into a message.
+                Call::Push(_) | Call::Begun(..) => {} // The caller turns a push into a message.
                 Call::Gap(gap) => self.gap(session, &gap).await,
                 Call::Subscribed(_) => self.subscribed(session).await,
                 Call::Unsubscribed(_) => self.unsubscribed(session).await,

@@ -12,7 +12,6 @@ use crate::{
     hub::{current_question, set_answered},
     id::{Answer, Cause, PushKey},
     message::{AnswerError, Message},
-    proto::CallError,
 };
 
 impl Session {
@@ -60,35 +59,9 @@ impl Session {
     /// ```
     pub async fn answer(&self, message: impl Into<Message>) -> Result<Receipt, PublishError> {
         match current_question(self.id()) {
-            Some(question) => self.answer_to(question, Answer::Message, message.into()),
+            Some(question) => self.answer_to(question, message.into()),
             None => self.send(message).await,
         }
-    }
-
-    /// Answers the question (a push whose client waits for an answer) that is being handled, unless the handler has
-    /// answered it. `Ok` becomes an empty answer, and a failure becomes a refusal. If the handler ends the session, the
-    /// client gets the close reason instead.
-    ///
-    /// A client may retry a push after its answer has been dropped, and must still learn that it has failed. So a failure
-    /// is also recorded among the session's push keys, which last longer: one marker key says that the push has failed, and
-    /// a second one that the failure is temporary. `proto::replica::answers` reads them.
-    pub(crate) fn conclude(&self, result: &Result<(), CallError>) {
-        let Some(question) = current_question(self.id()) else { return };
-        let (answer, message) = match result {
-            Ok(()) => (Answer::Nothing, Message::text("")),
-            Err(CallError::Failed(failed)) => {
-                let refusal = failed.answer.to_refusal();
-                let temporary_marker =
-                    question.temporary_failure_key().filter(|_| refusal.is_temporary());
-                for marker in question.failed().into_iter().chain(temporary_marker) {
-                    self.hub().with(|core, now| core.note_push(self.id(), &marker, now));
-                }
-                (Answer::Refusal, Message::text(refusal.encode()))
-            }
-            Err(CallError::EndsSession { .. }) => return,
-        };
-        // This fails if the node is shutting down. The session's next node then handles the push and answers.
-        let _ = self.answer_to(question, answer, message);
     }
 
     /// Returns the acknowledgement callback for the event that is being handled, if the client waits for an
@@ -102,8 +75,8 @@ impl Session {
         Some(Box::new(move |payload| {
             // If the node is shutting down, the session's next node handles the push and answers.
             // Only an event that its client may retry has a key under which a failure is recorded.
-            let is_keyed_event = question.failed().is_some();
-            let sent = session.answer_to(question, Answer::Message, payload.to_answer());
+            let is_keyed_event = question.is_event();
+            let sent = session.answer_to(question, payload.to_answer());
             if sent.is_err() && is_keyed_event {
                 set_answered(); // The client must learn that the answer is lost, and not get an empty one.
             }
@@ -111,13 +84,8 @@ impl Session {
     }
 
     /// Sends the answer to a client's question, and marks the question as answered.
-    fn answer_to(
-        &self,
-        question: PushKey,
-        answer: Answer,
-        message: Message,
-    ) -> Result<Receipt, PublishError> {
-        let cause = Cause::answer(self.id(), question, answer);
+    fn answer_to(&self, question: PushKey, message: Message) -> Result<Receipt, PublishError> {
+        let cause = Cause::answer(self.id(), question, Answer::Message);
         let receipt = self.send_with_cause(message, Some(cause))?;
         set_answered();
         self.hub().counters().answered();

@@ -170,7 +170,9 @@ impl Session {
     /// is unique within the session. See [`push_id`](Self::push_id), which is unique in the cluster, and which
     /// is `None` in the same cases.
     pub fn push_key(&self) -> Option<PushKey> {
-        current_push().map(|(key, _)| key)
+        // Programs have always seen the key of a call as a name.
+        current_push()
+            .map(|(key, _)| if key.is_call() { PushKey::Named(key.to_name()) } else { key })
     }
 
     /// Sends a message to this client alone, now or when it is back.

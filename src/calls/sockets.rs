@@ -42,7 +42,7 @@ impl BoundSocket {
         if let Some(principal) = permit.principal() {
             let socket = (permit.topic().clone(), clock::now(), Arc::clone(queue));
             directory.bare_sockets.insert(principal.clone(), id, socket);
-            if permit.needs_new_request(&directory.hub) {
+            if !permit.validity(&directory.hub).is_valid() {
                 let close = Close::sign_in_again();
                 queue.close(close.code.get(), close.reason);
             }

@@ -21,17 +21,16 @@ use tokio::{
 use tracing::Span;
 
 use super::{
-    bound::BoundSession,
-    permission_cache::{CachedPermission, PermissionCheck},
+    connection::Connection,
     reauthorization::{add_missing_channel_records, until_guards_are_slow},
 };
 use crate::{
     api::{topic::JoinError, users::topic_of},
     base::clock,
     hub::{
-        AccessPermit, BucketOwner, Denial, GuardAnswer, GuardCheck, GuardedConnection, Hub, Intent,
-        REUSED_FOR, Refusal, RefusalCause, RefusedClient, RunPurpose, current_question,
-        set_answered,
+        AccessPermit, BucketOwner, Denial, GuardAnswer, GuardCheck, GuardedConnection, Hub,
+        Incident, Intent, REUSED_FOR, Refusal, RefusalCause, RefusedClient, RunPurpose,
+        current_question, set_answered,
     },
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
@@ -77,13 +76,38 @@ struct RequestContext {
     turns: Semaphore,
 }
 
-impl BoundSession {
-    /// Handles a client's request: leaves and joins the named channels, and answers with an outcome for each
+impl Connection {
+    /// Handles a client's request about its channels and calls.
+    pub(super) async fn handle_request(&self, request: Request) -> Result<(), CallError> {
+        self.withdraw_calls(&request.withdraw);
+        if let Some(topic) = &request.differs {
+            self.warn_of_other_data(topic);
+        }
+        self.directory()
+            .run_charging_new_topics(self.own.buckets, self.change_channels(request))
+            .await
+    }
+
+    /// Warns of a gap that only this client has seen: the event's first version has died with its node.
+    fn warn_of_other_data(&self, topic: &str) {
+        let hub = self.hub();
+        let topic = self.channel_topic(topic).ok().or_else(|| TopicName::parse_any(topic));
+        let Some(topic) = topic else { return };
+        if hub.read(|core| core.replica().is_member(self.id(), &topic)) {
+            let route = self.refused_client_in(&topic).route;
+            let handler =
+                format!("a handler that emits to {}", route.as_deref().unwrap_or("a topic"));
+            let name = if topic.is_private() { "that of a session" } else { topic.as_str() };
+            hub.warnings().note(Incident::SecondRun, handler, format_args!("the topic is {name}"));
+        }
+    }
+
+    /// Leaves and joins the named channels, and answers with an outcome for each
     /// subscription.
     ///
     /// A channel's refusal is put off while a push from before the request is unhandled, and its outcome is then
     /// undecided. If all outcomes are, the answer first waits briefly for those pushes.
-    pub(super) async fn change_channels(&self, request: Request) -> Result<(), CallError> {
+    async fn change_channels(&self, request: Request) -> Result<(), CallError> {
         let Request { unsubscribe, subscribe, .. } = request;
         if unsubscribe.len().max(subscribe.len()) > SessionState::MAX_TOPICS {
             return Err(Refusal::own(
@@ -92,7 +116,7 @@ impl BoundSession {
             )
             .into());
         }
-        let (hub, id) = (self.session.hub(), self.id());
+        let (hub, id) = (self.hub(), self.id());
         let question = current_question(id)
             .ok_or_else(|| Refusal::own(code::REFUSED, "this is no question"))?;
         let leaving = unsubscribe.iter().filter_map(|name| self.channel_topic(name).ok());
@@ -154,8 +178,8 @@ impl BoundSession {
     /// Ends a channel whose handler has failed in `subscribed`. First waits until the client's requests are answered,
     /// because a later answer would undo the end.
     pub(super) fn end_channel(&self, topic: TopicName, refusal: Refusal) {
-        let (id, hub) = (self.id(), Arc::clone(self.session.hub()));
-        self.session.spawn(Span::current(), async move {
+        let (id, hub) = (self.id(), Arc::clone(self.hub()));
+        self.session().spawn(Span::current(), async move {
             let is_answering = |core: &Core| {
                 let inbox = core.replica().inbox(id);
                 inbox.is_some_and(|inbox| inbox.open().any(|push| push.is_request()))
@@ -191,7 +215,7 @@ impl BoundSession {
             Some(known) if known.ready => Some(true),
             _ => core.attachment_of(self.id()).is_none().then_some(false),
         };
-        let hub = self.session.hub();
+        let hub = self.hub();
         let mut decided = None;
         hub.until(|| {
             decided = hub.read(is_ready);
@@ -202,32 +226,32 @@ impl BoundSession {
     }
 
     fn is_any_unhandled(&self, pushes: &[PushKey]) -> bool {
-        let hub = self.session.hub();
+        let hub = self.hub();
         hub.read(|core| pushes.iter().any(|key| core.replica().is_open_push(self.id(), key)))
     }
 
     /// Returns whether the session is in a topic independently of its client's subscriptions.
     fn is_joined_anyway(&self, name: &str) -> bool {
         let Ok(topic) = TopicName::parse(name) else { return false };
-        let choice = self.session.hub().read(|core| core.replica().choice(self.id(), &topic));
+        let choice = self.hub().read(|core| core.replica().choice(self.id(), &topic));
         choice.is_some_and(|choice| !choice.is_gated() || choice.has(Choice::APPLICATION))
     }
 
     /// Returns the topic that a client means by a channel's name.
-    pub(super) fn channel_topic(&self, name: &str) -> Result<TopicName, JoinRefusal> {
+    fn channel_topic(&self, name: &str) -> Result<TopicName, JoinRefusal> {
         if name == OWN_USER {
             let anonymous = || {
                 let why =
                     Refusal::own(code::UNAUTHORIZED, "only a client that has signed in has a user");
                 Box::new(Outcome::of_refusal(&why))
             };
-            return self.session.principal().map(topic_of).ok_or_else(anonymous);
+            return self.session().principal().map(topic_of).ok_or_else(anonymous);
         }
-        let invalid = |why: &str| refusal(self.session.hub(), code::REFUSED, why);
+        let invalid = |why: &str| refusal(self.hub(), code::REFUSED, why);
         if !name.starts_with('/') {
             return Err(invalid("the name of a channel is a path that begins with /, or @me"));
         }
-        if name == self.session.path().as_str() {
+        if name == self.own.topic().as_str() {
             return Err(invalid("this is the path of the connection: use the client itself"));
         }
         TopicName::parse(name).map_err(|error| invalid(&error.to_string()))
@@ -244,14 +268,14 @@ impl BoundSession {
         let topic = self
             .channel_topic(&wanted.topic)
             .inspect_err(|refused| self.record_refusal(&self.subject(), refused))?;
-        let hub = self.session.hub();
+        let hub = self.hub();
         let (exists, was_member) = hub.read(|core| {
             let exists = core.replica().topics().find(&topic).is_some();
             (exists, core.replica().is_member(self.id(), &topic))
         });
         let limiter = hub.gate().limiter();
         let new_topic_buckets =
-            Some(limiter.buckets_of(&topic, self.id(), self.session.principal()))
+            Some(limiter.buckets_of(&topic, self.id(), self.session().principal()))
                 .filter(|_| !exists);
         let admitted = if topic.starts_with(USERS) {
             self.check_rates(&topic, new_topic_buckets)?;
@@ -276,7 +300,7 @@ impl BoundSession {
         if outcome.is_err() || was_member {
             self.charge_guard_run(&topic);
         } else if let Some(buckets) =
-            new_topic_buckets.filter(|buckets| *buckets != self.bucket_owner)
+            new_topic_buckets.filter(|buckets| *buckets != self.own.buckets)
         {
             limiter.charge_topics(buckets, 1, clock::now());
         }
@@ -287,14 +311,14 @@ impl BoundSession {
     fn record_refusal(&self, subject: &RefusedClient, refused: &Outcome) {
         if let Some(reason) = refused.error.clone().filter(|_| !refused.again) {
             let denial = Denial::new(RefusalCause::Subscription, reason);
-            self.session.hub().gate().refusals().refuse(subject, denial);
+            self.hub().gate().refusals().refuse(subject, denial);
         }
     }
 
     /// Charges a subscription that is refused, repeated or given up. A first one costs no message token.
     fn charge_guard_run(&self, topic: &TopicName) {
-        let limiter = self.session.hub().gate().limiter();
-        let buckets = limiter.buckets_for_reading(self.session.path(), topic, self.id());
+        let limiter = self.hub().gate().limiter();
+        let buckets = limiter.buckets_for_reading(self.own.topic(), topic, self.id());
         let bytes = 0;
         limiter.charge_message(buckets, bytes, clock::now());
     }
@@ -306,9 +330,9 @@ impl BoundSession {
         topic: &TopicName,
         new_topic_buckets: Option<BucketOwner>,
     ) -> Result<(), JoinRefusal> {
-        let gate = self.session.hub().gate();
+        let gate = self.hub().gate();
         let subscribe_buckets =
-            gate.limiter().buckets_for_reading(self.session.path(), topic, self.id());
+            gate.limiter().buckets_for_reading(self.own.topic(), topic, self.id());
         let checked = gate.limiter().check(subscribe_buckets, clock::now()).and_then(|()| {
             new_topic_buckets.map_or(Ok(()), |new_topic_buckets| {
                 gate.limiter().check_topics(new_topic_buckets, clock::now())
@@ -322,12 +346,12 @@ impl BoundSession {
     /// Checks the sign-in again, if the client's latest request is older than `REUSED_FOR`. The topic of the session's
     /// own user has no other guard.
     async fn confirm_user(&self) -> Result<(), JoinRefusal> {
-        let directory = self.session.directory();
+        let directory = self.directory();
         let latest = directory.requesters.latest(self.id());
         let Some((requester, _)) = latest.filter(|(_, at)| *at + REUSED_FOR <= clock::now()) else {
             return Ok(());
         };
-        let confirmed = directory.hub.gate().confirm_user(&requester, self.session.path()).await;
+        let confirmed = directory.hub.gate().confirm_user(&requester, self.own.topic()).await;
         confirmed.map_err(|denial| denial_to_join_refusal(&denial))
     }
 
@@ -340,13 +364,13 @@ impl BoundSession {
         new_topic_buckets: Option<BucketOwner>,
         context: &RequestContext,
     ) -> Result<GuardAnswer, JoinRefusal> {
-        let directory = self.session.directory();
+        let directory = self.directory();
         let hub = &directory.hub;
         let requester = match directory.requesters.latest(self.id()) {
             Some((requester, _)) => requester,
             // A node that has adopted the session, or is just attaching it, lacks the request that guards read.
             None if hub.gate().covers(topic) => return Err(client_moving_refusal()),
-            None => self.session.requester(),
+            None => self.session().requester(),
         };
         let purpose =
             if wanted.before.is_some() { RunPurpose::Page } else { RunPurpose::Subscribe };
@@ -398,21 +422,22 @@ impl BoundSession {
     ) -> Result<AccessPermit, JoinRefusal> {
         let denial = match answer.permit {
             Ok(permit) => {
-                if answer.is_slow {
-                    self.remember_permit(&permit, answer.began);
+                // This spares the first calls of a writer a second run of an `App`'s guard.
+                if answer.is_slow && permit.read_only().is_none() && permit.allowed().is_some() {
+                    self.remember(&permit, permit.principal(), answer.began);
                 }
                 return Ok(permit);
             }
             Err(denial) => denial,
         };
         let refused = denial_to_join_refusal(&denial);
-        let may_be_granted = self.session.hub().gate().covers(topic);
+        let may_be_granted = self.hub().gate().covers(topic);
         if may_be_granted && !refused.again && !refused.renew && !answer.earlier_pushes.is_empty() {
             return Err(self.defer_refusal(topic, wanted, answer.earlier_pushes));
         }
         // A client that asks for a page takes a refusal only for the end of that request.
         if wanted.before.is_some() {
-            self.session.hub().end_refused_subscription(self.id(), &denial);
+            self.hub().end_refused_subscription(self.id(), &denial);
         }
         Err(refused)
     }
@@ -423,19 +448,8 @@ impl BoundSession {
         wanted: &Wanted,
         pushes: Arc<[PushKey]>,
     ) -> JoinRefusal {
-        self.session.directory().requesters.defer_refusal(self.id(), topic, pushes);
+        self.directory().requesters.defer_refusal(self.id(), topic, pushes);
         undecided(wanted, "earlier pushes are still being handled")
-    }
-
-    /// Spares the first calls of a writer a second run of an `App`'s guard, which was asked at `asked_at`.
-    fn remember_permit(&self, permit: &AccessPermit, asked_at: Instant) {
-        if permit.read_only().is_none()
-            && permit.allowed().is_some_and(|allowed| allowed.may_write)
-            && let Some(channel) = Self::admitted(self.session.directory(), self.id(), permit)
-        {
-            let asked = PermissionCheck::at(permit.requester(), asked_at);
-            self.permissions.keep(CachedPermission::new(channel, permit, asked), clock::now());
-        }
     }
 
     /// Joins a channel after the gate has admitted the connection `key`, and starts its presence updates if the client
@@ -450,7 +464,7 @@ impl BoundSession {
         wanted: &Wanted,
         permit: Option<AccessPermit>,
     ) -> Result<Outcome, JoinRefusal> {
-        let (directory, hub, id) = (self.session.directory(), self.session.hub(), self.id());
+        let (directory, hub, id) = (self.directory(), self.hub(), self.id());
         let readonly = permit
             .as_ref()
             .map_or(Some("only the application sends to a user"), AccessPermit::read_only);
@@ -483,7 +497,7 @@ impl BoundSession {
             }
             Ok(key.filter(|&key| core.attachment_of(id) == Some(key)))
         })?;
-        if permit.is_some_and(|permit| permit.is_outdated(hub)) {
+        if permit.is_some_and(|permit| !permit.validity(hub).is_valid()) {
             let _ = hub.with(|core, now| unsubscribe_silently(core, id, topic, now));
             return Err(Box::new(Outcome { again: true, ..Outcome::default() }));
         }

@@ -224,7 +224,7 @@ impl Outbox {
     fn number(&self, key: &PushKey) -> Option<u64> {
         match *key {
             PushKey::Counted { epoch: run_id, number } if run_id == self.run_id => Some(number),
-            PushKey::Counted { .. } | PushKey::Named(_) => None,
+            _ => None,
         }
     }
 

@@ -79,26 +79,24 @@ fn run(
     let quic = TaskTracker::new();
     let _ = started.send(Ok(PeerRuntime { handle: runtime.handle().clone(), quic: quic.clone() }));
     runtime.block_on(stop.run_until_cancelled(async {
-        hub.tasks().until_cancelled(pause_while_application_is_stuck(hub, application, stop)).await;
+        hub.tasks().until_cancelled(watch_runtimes(hub, application, stop)).await;
         quic.close();
         quic.wait().await;
     }));
     runtime.shutdown_background(); // A backplane may still look up a name.
 }
 
-/// Blocks this thread while the application's runtime is stuck. Such a node serves no client and runs no timer, so
-/// its peers must take over.
+/// Reports this thread's busy time once a second, and blocks it while the application's runtime is stuck. Such a node
+/// serves no client and runs no timer, so its peers must take over.
 ///
 /// The runtime counts as stuck once it has made no [progress] for `STUCK_AFTER_SECONDS`. Blocking this thread stops the
 /// node's heartbeats.
-async fn pause_while_application_is_stuck(
-    hub: &Hub,
-    application: &RuntimeMetrics,
-    stop: &CancellationToken,
-) {
+async fn watch_runtimes(hub: &Hub, application: &RuntimeMetrics, stop: &CancellationToken) {
     let mut last_progress = None;
     let mut seconds = 0;
+    let own = Handle::current().metrics();
     loop {
+        hub.load().set_peer_thread_busy(own.worker_total_busy_duration(0));
         // Ticks are counted, because the clock also advances while the whole process is stopped.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let current = progress(hub, application);

@@ -101,13 +101,6 @@ impl CallTally {
         self.blocked += time;
     }
 
-    pub(crate) fn merge(&mut self, later: Self) {
-        self.counts = later.counts.or_else(|| self.counts.take());
-        self.runs += later.runs;
-        self.running += later.running;
-        self.blocked += later.blocked;
-    }
-
     /// Counts the call, which has ended with `result`, if a handler of an `App` has run for it.
     pub(crate) fn conclude(&self, result: &Result<(), CallError>, arrived: Instant, now: Instant) {
         let Some(handler) = &self.counts else { return };

@@ -14,11 +14,6 @@ use crate::{
 };
 
 impl Hub {
-    /// Returns a number that changes each time that a person is removed from a topic or signed out.
-    pub(crate) fn removals_of(&self, principal: &crate::id::Principal) -> u32 {
-        self.removals.of(principal)
-    }
-
     pub(super) fn removals(&self) -> &super::gate::Removals {
         &self.removals
     }

@@ -18,7 +18,8 @@
 //! 5. The handler's `ready`, in a [`DryRun`], for a client without a session at that path. Only a guard with
 //!    the route's own pattern replaces the dry run.
 //!
-//! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again.
+//! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again. Whoever keeps a
+//! permit later asks it one question: its [`Validity`].
 //!
 //! If the application allows it, the permit of one push also covers later pushes: see `calls/permission_cache.rs`.
 
@@ -28,6 +29,8 @@ mod decision_cache;
 mod denial;
 mod dry_run;
 mod guard_runs;
+#[cfg(any(feature = "grpc", feature = "socketio"))]
+mod inbox;
 mod mailbox;
 mod page_memory;
 mod permit;
@@ -67,7 +70,7 @@ pub(crate) use self::{
     guard_runs::{GuardAnswer, GuardCheck, GuardRuns, GuardedConnection, RunPurpose, SLOW_GUARD},
     mailbox::GatedMailbox,
     page_memory::{HeldPage, PageMemory},
-    permit::AccessPermit,
+    permit::{AccessPermit, Validity},
     rates::{BucketOwner, counting_topics, note_opened_topics},
     refusals::{Refusals, RefusedClient},
     requester::{Arrival, RequestCopy, Requester},
@@ -258,12 +261,6 @@ impl Gate {
         self.templates().next().is_some()
     }
 
-    /// Returns whether the permit of any push is cached for later pushes.
-    pub(crate) fn caches_permits(&self) -> bool {
-        self.permit_lifetime_override
-            .map_or_else(|| !self.channels.is_empty(), |time| !time.is_zero())
-    }
-
     /// Returns how long this permit may be reused for later pushes.
     pub(crate) fn permit_lifetime(&self, permit: &AccessPermit) -> Duration {
         let default = if permit.allowed.is_some() { REMEMBERED_FOR } else { Duration::ZERO };
@@ -370,6 +367,7 @@ impl Gate {
         let route = routes.route_of(topic);
         let has_guard = route.as_ref().is_some_and(|route| route.has_guard);
         let mut permit = AccessPermit::new(requester, topic, route);
+        permit.has_session = intent.has_session();
         let is_guarded = has_guard || self.has_guards();
         // A sign-out or an expiry ends existing sessions, but misses a client without one.
         let is_stale = |requester: &Requester| !intent.has_session() && requester.is_stale(hub);
@@ -383,7 +381,7 @@ impl Gate {
                 permit.requester.begin_sign_in(hub);
             }
             permit.removals =
-                permit.principal().filter(|_| is_guarded).map(|user| hub.removals_of(user));
+                permit.principal().filter(|_| is_guarded).map(|user| hub.removals().of(user));
             let rechecks = &hub.removals().rechecks;
             let rechecks_before = rechecks.count();
             let answer = self.ask_guards(hub, routes, &mut permit, has_guard, intent).await;
@@ -438,6 +436,8 @@ impl Gate {
             let mut permit = AccessPermit {
                 writing,
                 allowed,
+                removals: cache_key.removals,
+                has_session: intent.has_session(),
                 ..AccessPermit::new(requester, topic, routes.route_of(topic))
             };
             permit.requester.set_identity(principal, Some(topic.clone()));

@@ -61,6 +61,7 @@ pub(crate) struct Load {
     held_nanos: AtomicU64,
     /// The longest hold of the core's lock since the last probe.
     longest_hold_nanos: AtomicU64,
+    peer_thread_busy: Mutex<Option<Duration>>,
     probes: Mutex<Probes>,
 }
 
@@ -90,6 +91,7 @@ impl Load {
             waits: 0.into(),
             held_nanos: 0.into(),
             longest_hold_nanos: 0.into(),
+            peer_thread_busy: Mutex::default(),
             probes: Mutex::default(),
         }
     }
@@ -161,8 +163,13 @@ impl Load {
             longest_delay: before.delay.max(current.delay),
             longest_hold: before.hold.max(current.hold),
             held: Duration::from_nanos(self.held_nanos.load(Relaxed)),
+            peer_thread_busy: *self.peer_thread_busy.lock(),
             waits: self.waits.load(Relaxed),
         }
+    }
+
+    pub(crate) fn set_peer_thread_busy(&self, time: Duration) {
+        *self.peer_thread_busy.lock() = Some(time);
     }
 
     /// Records a hold of the core's lock. The caller still holds it, so no other thread adds one meanwhile.
@@ -228,6 +235,8 @@ pub(crate) struct LoadFigures {
     pub(crate) longest_hold: Duration,
     /// How long the core's lock was held in all.
     pub(crate) held: Duration,
+    /// How long the thread that talks to peers has been busy in all, if the node has one.
+    pub(crate) peer_thread_busy: Option<Duration>,
     /// How often a client has waited for a turn.
     pub(crate) waits: u64,
 }

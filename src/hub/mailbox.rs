@@ -24,16 +24,17 @@ use std::{
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::Span;
 
-pub(crate) use self::order::Order;
+pub(crate) use self::{inline::IsIdle, order::Order};
 use super::AnswerSlot;
 use crate::{
     base::{Tasks, logging::quietly, message_of},
     id::{SessionId, TopicName},
     message::Message,
     proto::{
-        CallError, Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, PushQueue,
+        BegunPush, CallError, Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, PushQueue,
         SessionRecord, wire::channels::Envelope,
     },
 };
@@ -60,6 +61,8 @@ pub(crate) enum Call {
     Asked(Message, AnswerSlot),
     /// A push waits in this queue, and must be fetched from the core.
     Push(PushQueue),
+    /// A push that the core has begun when it accepted it. It counts as running while the token lives.
+    Begun(Box<BegunPush>, TaskTrackerToken),
     Heartbeat,
     /// The client's connection is gone.
     Detached(Detachment),
@@ -109,17 +112,6 @@ pub(crate) trait HandlerCall: Send + 'static {
     }
 }
 
-impl Call {
-    /// Returns whether this is an event of Socket.IO whose client waits for an acknowledgement.
-    pub(crate) fn awaits_acknowledgement(&self) -> bool {
-        match self {
-            #[cfg(feature = "socketio")]
-            Self::Event(event) => event.acknowledge.is_some(),
-            _ => false,
-        }
-    }
-}
-
 impl HandlerCall for Call {
     /// Returns the size of the client's data in this call, which counts toward the mailbox's limit.
     fn bytes(&self) -> usize {
@@ -129,7 +121,8 @@ impl HandlerCall for Call {
             Self::Event(event) => event.bytes(),
             #[cfg(feature = "socketio")]
             Self::Connected { .. } => 0,
-            Self::Detached(_)
+            Self::Begun(..)
+            | Self::Detached(_)
             | Self::Disconnect(_)
             | Self::Gap(_)
             | Self::Heartbeat
@@ -472,6 +465,10 @@ impl<C: HandlerCall> Queue<C> {
             let earlier = self.calls.range(..index).rev().map(|earlier| &earlier.order);
             !self.running.iter().chain(earlier).any(|&other| queued.order.follows(other))
         })
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.is_starting && self.running.is_empty() && self.calls.is_empty()
     }
 
     fn has_room(&self) -> bool {

@@ -65,6 +65,8 @@ pub(crate) struct CurrentCall {
     tally: RefCell<CallTally>,
     /// True while the client waits for an answer that only its session can carry.
     awaits_answer: Cell<bool>,
+    /// What the handler of a channel has returned.
+    answer: Cell<Option<Message>>,
     /// The dismissals that would have ended that session. They are carried out when this is dropped.
     dismissals: RefCell<Vec<(Arc<Hub>, Dismissal)>>,
     /// The connection that a recheck has left open for the answer. It is closed when this is dropped.
@@ -82,7 +84,7 @@ struct TransactionFacts {
 }
 
 impl CurrentCall {
-    /// Describes one run of a push.
+    /// Describes the runs of a push on this node.
     pub(crate) fn of_push(
         session: SessionId,
         key: &PushKey,
@@ -90,29 +92,27 @@ impl CurrentCall {
         scope: PushScope,
         until: Option<u64>,
     ) -> Self {
-        Self {
-            session,
-            push: Some((key.clone(), scope)),
-            keyed_id: OnceCell::new(),
-            transaction: TransactionFacts { until, ..TransactionFacts::default() },
-            run: HandlerRun::of_push(session, key.clone(), facts).into(),
-            awaits_answer: key.is_question().into(),
-            handler: RefCell::default(),
-            tally: RefCell::default(),
-            dismissals: RefCell::default(),
-            rechecked: RefCell::default(),
-        }
+        let run = HandlerRun::of_push(session, key.clone(), facts);
+        let mut call = Self::new(session, run, key.is_question());
+        call.push = Some((key.clone(), scope));
+        call.transaction.until = until;
+        call
     }
 
     /// Describes all runs of a call that is not stored.
     pub(crate) fn unstored(session: SessionId, awaits_answer: bool) -> Self {
+        Self::new(session, HandlerRun::unstored(), awaits_answer)
+    }
+
+    fn new(session: SessionId, run: HandlerRun, awaits_answer: bool) -> Self {
         Self {
             session,
             push: None,
             keyed_id: OnceCell::new(),
             transaction: TransactionFacts::default(),
-            run: HandlerRun::unstored().into(),
+            run: run.into(),
             awaits_answer: awaits_answer.into(),
+            answer: Cell::default(),
             handler: RefCell::default(),
             tally: RefCell::default(),
             dismissals: RefCell::default(),
@@ -123,6 +123,21 @@ impl CurrentCall {
     /// Makes this the current call of `handler`, which must also send the answer.
     pub(crate) fn during<F: Future>(self, handler: F) -> impl Future<Output = F::Output> {
         CALL.scope(self, handler)
+    }
+
+    /// Begins the next run of the current call.
+    pub(crate) fn restart() {
+        CALL.with(|call| {
+            call.run.borrow_mut().restart();
+            if let Some((key, _)) = &call.push {
+                call.awaits_answer.set(key.is_question());
+            }
+        });
+    }
+
+    /// Takes what the handler of a channel has returned for the current call.
+    pub(crate) fn take_answer() -> Option<Message> {
+        CALL.with(|call| call.answer.take())
     }
 
     /// Records which handler runs the current call, for warnings.
@@ -136,7 +151,7 @@ impl CurrentCall {
     }
 
     /// Returns the session of the current call, if its client waits for an answer.
-    pub(super) fn waiting_session() -> Option<SessionId> {
+    pub(crate) fn waiting_session() -> Option<SessionId> {
         CALL.try_with(|call| call.awaits_answer.get().then_some(call.session)).ok()?
     }
 
@@ -172,6 +187,10 @@ impl CurrentCall {
 
 #[cfg(feature = "live")]
 impl CurrentCall {
+    pub(crate) fn set_answer(answer: Option<Message>) {
+        let _ = CALL.try_with(|call| call.answer.set(answer));
+    }
+
     pub(crate) fn set_keyed_id(id: String) {
         let _ = CALL.try_with(|call| call.keyed_id.set(id));
     }
@@ -295,7 +314,6 @@ pub(crate) struct AnswerSlot(Arc<OnceLock<Message>>);
 
 impl AnswerSlot {
     /// Sets the answer, unless there is one.
-    #[cfg(feature = "live")]
     pub(crate) fn set(&self, answer: Message) {
         self.0.get_or_init(|| answer);
     }

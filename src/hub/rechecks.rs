@@ -67,7 +67,7 @@ impl Hub {
 
     /// Returns whether a recheck has ended a connection, or has left it open only for an answer.
     #[cfg(any(feature = "grpc", feature = "socketio"))]
-    pub(crate) fn is_rechecked(&self, key: AttachmentKey) -> bool {
+    pub(crate) fn is_ending_for_recheck(&self, key: AttachmentKey) -> bool {
         self.locked(|state| {
             let Some(slot) = state.slots.get(&key) else { return false };
             slot.awaits_last_answer || slot.ended == Some(Close::sign_in_again())

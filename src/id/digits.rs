@@ -12,6 +12,8 @@ static PAIRS: [[u8; 2]; 256] = {
     pairs
 };
 
+const PREFIX: usize = 4;
+
 /// Returns a number as sixteen hexadecimal digits.
 #[inline]
 pub(super) fn hexadecimal(number: u64) -> [u8; 16] {
@@ -22,25 +24,31 @@ pub(super) fn hexadecimal(number: u64) -> [u8; 16] {
     digits
 }
 
-/// Sixteen hexadecimal digits, a separator, and a decimal number.
+/// Sixteen hexadecimal digits, a separator, and a decimal number. A prefix of four bytes may precede them.
 pub(crate) struct Digits {
-    bytes: [u8; 16 + 1 + 20],
-    len: usize,
+    bytes: [u8; PREFIX + 16 + 1 + 20],
+    start: usize,
+    end: usize,
 }
 
 impl Digits {
-    /// Formats `first` as 16 hexadecimal digits, followed by `separator` (at index 16) and by `decimal` in decimal
+    /// Formats `first` as 16 hexadecimal digits, followed by `separator` and by `decimal` in decimal
     /// digits.
     #[inline]
     pub(super) fn new(first: u64, separator: u8, mut decimal: u64) -> Self {
         let mut bytes = [separator; _];
-        bytes[..16].copy_from_slice(&hexadecimal(first));
-        let len = 18 + decimal.checked_ilog10().unwrap_or(0) as usize;
-        for byte in bytes[17..len].iter_mut().rev() {
+        bytes[PREFIX..][..16].copy_from_slice(&hexadecimal(first));
+        let end = PREFIX + 18 + decimal.checked_ilog10().unwrap_or(0) as usize;
+        for byte in bytes[PREFIX + 17..end].iter_mut().rev() {
             *byte = b'0' + (decimal % 10) as u8;
             decimal /= 10;
         }
-        Self { bytes, len }
+        Self { bytes, start: PREFIX, end }
+    }
+
+    pub(super) fn after(mut self, prefix: [u8; PREFIX]) -> Self {
+        self.bytes[..PREFIX].copy_from_slice(&prefix);
+        Self { start: 0, ..self }
     }
 
     pub(super) fn as_str(&self) -> &str {
@@ -69,7 +77,7 @@ impl Digits {
 
 impl AsRef<[u8]> for Digits {
     fn as_ref(&self) -> &[u8] {
-        &self.bytes[..self.len]
+        &self.bytes[self.start..self.end]
     }
 }
 

@@ -1,6 +1,12 @@
 //! The keys by which clients name their pushes, and the causes of the operations that a push leads to.
 
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{
+    cmp::Ordering,
+    fmt,
+    hash::{Hash, Hasher},
+    str::FromStr,
+    sync::Arc,
+};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
@@ -19,7 +25,7 @@ use super::{SessionId, digits::Digits};
 /// assert_eq!(key, PushKey::Counted { epoch: 0x0198_c9c4_0123_4567, number: 17 });
 /// # Ok::<(), exosphere::InvalidPushKey>(())
 /// ```
-#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+#[derive(Clone, Debug, Eq)]
 #[non_exhaustive]
 pub enum PushKey {
     /// The key of an exosphere client, which counts its pushes. Its text is 16 hexadecimal digits, a dot, and
@@ -32,6 +38,11 @@ pub enum PushKey {
     },
     /// Any text chosen by another kind of client. Nodes remember it for a limited time only.
     Named(Arc<str>),
+    /// The name `ask:` and a counted key, which an exosphere client gives to a call, as its two numbers. It equals
+    /// the same name as a text.
+    #[doc(hidden)]
+    #[non_exhaustive]
+    Call { run_id: u64, number: u64 },
 }
 
 impl PushKey {
@@ -43,6 +54,27 @@ impl PushKey {
         match self {
             Self::Counted { epoch, number } => KeyText::Counted(Digits::new(*epoch, b'.', *number)),
             Self::Named(name) => KeyText::Named(name),
+            Self::Call { run_id, number } => {
+                KeyText::Counted(Digits::new(*run_id, b'.', *number).after(*b"ask:"))
+            }
+        }
+    }
+
+    /// Returns the key's text, which a name shares.
+    pub(crate) fn to_name(&self) -> Arc<str> {
+        match self {
+            Self::Named(name) => Arc::clone(name),
+            numbers => numbers.text().as_str().into(),
+        }
+    }
+
+    /// Returns the run id and the number of a client's call.
+    #[inline]
+    pub(super) fn as_call(&self) -> Option<(u64, u64)> {
+        match self {
+            Self::Call { run_id, number } => Some((*run_id, *number)),
+            Self::Named(name) => call_numbers(name),
+            Self::Counted { .. } => None,
         }
     }
 
@@ -63,7 +95,7 @@ impl PushKey {
     pub(crate) fn cost(&self) -> usize {
         match self {
             Self::Named(name) => name.len(),
-            Self::Counted { .. } => 0,
+            Self::Counted { .. } | Self::Call { .. } => 0,
         }
     }
 
@@ -80,15 +112,51 @@ impl PushKey {
     }
 }
 
+impl PartialEq for PushKey {
+    #[inline]
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Named(one), Self::Named(other)) => one == other,
+            (
+                Self::Counted { epoch, number },
+                Self::Counted { epoch: other, number: its_number },
+            ) => (epoch, number) == (other, its_number),
+            _ => self.as_call().is_some_and(|call| other.as_call() == Some(call)),
+        }
+    }
+}
+
+impl Ord for PushKey {
+    /// Orders counted keys by their numbers, and then all others by their texts.
+    fn cmp(&self, other: &Self) -> Ordering {
+        match (self, other) {
+            (
+                Self::Counted { epoch, number },
+                Self::Counted { epoch: other, number: its_number },
+            ) => (epoch, number).cmp(&(other, its_number)),
+            (Self::Counted { .. }, _) => Ordering::Less,
+            (_, Self::Counted { .. }) => Ordering::Greater,
+            _ => self.text().as_ref().cmp(other.text().as_ref()),
+        }
+    }
+}
+
+impl PartialOrd for PushKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Hash for PushKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.text().as_ref().hash(state);
+    }
+}
+
 impl fmt::Display for PushKey {
     /// Writes a numbered key as `<16 hexadecimal digits>.<number>`, and a named key as its name.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Counted { epoch, number } => {
-                f.write_str(Digits::new(*epoch, b'.', *number).as_str())
-            }
-            Self::Named(name) => f.write_str(name),
-        }
+        f.write_str(self.text().as_str())
     }
 }
 
@@ -99,19 +167,15 @@ impl FromStr for PushKey {
         if text.is_empty() || text.len() > Self::MAX_BYTES {
             return Err(InvalidPushKey { bytes: text.len() });
         }
-        Ok(counted(text).unwrap_or_else(|| Self::Named(text.into())))
+        let call = call_numbers(text).map(|(run_id, number)| Self::Call { run_id, number });
+        Ok(call.or_else(|| counted(text)).unwrap_or_else(|| Self::Named(text.into())))
     }
 }
 
 impl Serialize for PushKey {
     /// Writes the key as a string: `<16 hexadecimal digits>.<number>` for a numbered key, or else its name.
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Counted { epoch, number } => {
-                serializer.serialize_str(Digits::new(*epoch, b'.', *number).as_str())
-            }
-            Self::Named(name) => serializer.serialize_str(name),
-        }
+        serializer.serialize_str(self.text().as_str())
     }
 }
 
@@ -131,6 +195,10 @@ pub(super) fn counted(text: &str) -> Option<PushKey> {
     (number > 0).then_some(PushKey::Counted { epoch, number })
 }
 
+fn call_numbers(text: &str) -> Option<(u64, u64)> {
+    Digits::parse(text.strip_prefix("ask:")?, b'.').filter(|&(_, number)| number > 0)
+}
+
 /// Returns whether a word of ASCII letters and digits is a ULID. Its time must lie between the years 2004 and 3084,
 /// and it must have a letter, which rules out padded counters and timestamps.
 #[cfg(any(feature = "grpc", feature = "socketio"))]
@@ -146,6 +214,15 @@ fn is_ulid(word: &str) -> bool {
 pub(crate) enum KeyText<'a> {
     Counted(Digits),
     Named(&'a str),
+}
+
+impl KeyText<'_> {
+    fn as_str(&self) -> &str {
+        match self {
+            Self::Counted(digits) => digits.as_str(),
+            Self::Named(name) => name,
+        }
+    }
 }
 
 impl AsRef<[u8]> for KeyText<'_> {

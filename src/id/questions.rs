@@ -13,11 +13,8 @@
 //! number in the id is the attempt, because a handler that fails gets the event again. The session records a
 //! failed attempt under the key `failed:` and the id, and also under `retry:` if the failure is temporary.
 
-use std::sync::Arc;
-
 use super::{Cause, PushKey, SessionId, TopicName, push_key::counted};
 
-const ASK: &str = "ask:";
 const EVENT: &str = "event:";
 const FAILED: &str = "failed:";
 const RETRY: &str = "retry:";
@@ -28,18 +25,13 @@ const REFUSAL: &str = "refusal:";
 impl PushKey {
     /// Returns the key of a client's question. `run_id` and `number` must name no other question of its session.
     pub(crate) fn question(run_id: u64, number: u64) -> Self {
-        Self::Named(Self::question_name(run_id, number))
-    }
-
-    /// Returns the text of the key of a client's [question](Self::question).
-    pub(crate) fn question_name(run_id: u64, number: u64) -> Arc<str> {
-        format!("{ASK}{run_id:016x}.{number}").into()
+        Self::Call { run_id, number }
     }
 
     /// Returns whether this is the key of a node's news for its client: the answer to a question with run id 0, which
     /// no client asks.
     pub(crate) fn is_news(&self) -> bool {
-        matches!(self, Self::Named(name) if name.starts_with("ask:0000000000000000."))
+        matches!(self.as_call(), Some((0, _)))
     }
 
     /// Returns the key of a client's answer to the question `id` of the application, or of its refusal to answer.
@@ -50,26 +42,31 @@ impl PushKey {
 
     /// Returns whether the client waits for an answer to this push.
     pub(crate) fn is_question(&self) -> bool {
-        matches!(self, Self::Named(name) if id_after(ASK, name).is_some())
-            || self.failed().is_some()
+        self.is_call() || self.is_event()
+    }
+
+    /// Returns whether this is a question of an exosphere client.
+    pub(crate) fn is_call(&self) -> bool {
+        self.as_call().is_some()
+    }
+
+    /// Returns whether this is an [event](Self::event) that its client may send again.
+    pub(crate) fn is_event(&self) -> bool {
+        matches!(self, Self::Named(name) if id_after(EVENT, name).is_some())
     }
 
     /// Returns whether this is a counted key or that of a question, with a run id that its client has drawn at random.
     /// A small run id is a constant or a counter, which another run of the client would use again.
     pub(crate) fn is_random(&self) -> bool {
         match self {
-            Self::Counted { epoch: run_id, .. } => *run_id > u64::from(u32::MAX),
-            Self::Named(_) => self.as_random_question().is_some(),
+            Self::Counted { epoch: run_id, .. } => is_random(*run_id),
+            _ => self.as_random_question().is_some(),
         }
     }
 
     /// Returns the run id and the number of a client's question, if that run id [is random](Self::is_random).
     pub(crate) fn as_random_question(&self) -> Option<(u64, u64)> {
-        let Self::Named(name) = self else { return None };
-        match name.strip_prefix(ASK).and_then(counted).filter(Self::is_random)? {
-            Self::Counted { epoch: run_id, number } => Some((run_id, number)),
-            Self::Named(_) => None,
-        }
+        self.as_call().filter(|&(run_id, _)| is_random(run_id))
     }
 
     /// Returns the key of an event that a client of Socket.IO may send again. `id` names the event within the session,
@@ -95,7 +92,7 @@ impl PushKey {
     /// have the same text.
     pub(crate) fn lasting(&self) -> String {
         let text = self.to_string();
-        match text.rsplit_once('.').filter(|_| self.failed().is_some()) {
+        match text.rsplit_once('.').filter(|_| self.is_event()) {
             Some((event, _)) => event.to_owned(),
             None => text,
         }
@@ -107,6 +104,10 @@ impl PushKey {
         let answer = id_after(ANSWER, name).map(|id| (id, false));
         answer.or_else(|| id_after(REFUSAL, name).map(|id| (id, true)))
     }
+}
+
+fn is_random(run_id: u64) -> bool {
+    run_id > u64::from(u32::MAX)
 }
 
 /// Returns the id of a question, if the text of a key is `kind` and such an id.
@@ -200,6 +201,29 @@ mod tests {
     }
 
     #[test]
+    fn the_key_of_a_call_compares_and_hashes_as_its_text_does() {
+        use std::hash::{BuildHasher, RandomState};
+
+        let hasher = RandomState::new();
+        let texts = ["a", "ask:00000000000000ab.10", "ask:00000000000000ab.9", "ask:1", "b"];
+        let named = |text: &str| PushKey::Named(text.into());
+        for text in texts {
+            let key: PushKey = text.parse().unwrap();
+            assert_eq!(
+                (key.to_string(), hasher.hash_one(&key)),
+                (text.into(), hasher.hash_one(named(text)))
+            );
+            for other in texts {
+                assert_eq!(key.cmp(&other.parse().unwrap()), text.cmp(other));
+                assert_eq!(
+                    (key == named(other), key.cmp(&named(other))),
+                    (text == other, text.cmp(other))
+                );
+            }
+        }
+    }
+
+    #[test]
     fn a_retryable_socket_io_event_is_a_question_with_a_stable_name() {
         let [first, second] = [1, 2].map(|attempt| PushKey::event(0xab, attempt));
         assert!(first.is_question() && first.answered().is_none());
@@ -216,7 +240,7 @@ mod tests {
             ["", "17", "1.2", "00000000000000FF.2", "00000000000000ff.0", "00000000000000ff.2 "]
         {
             let key = |kind: &str| format!("{kind}{id}").parse::<PushKey>().unwrap();
-            assert!(!key(ASK).is_question(), "{id}");
+            assert!(!key("ask:").is_question(), "{id}");
             assert_eq!((key(ANSWER).answered(), key(REFUSAL).answered()), (None, None), "{id}");
         }
     }

@@ -74,7 +74,9 @@ impl TopicName {
         if name.is_empty() || name.len() > Self::MAX_BYTES {
             return Err(InvalidTopicName::Length(name.len()));
         }
-        if name.chars().any(char::is_control) {
+        // Without an early exit, the compiler checks many bytes at once.
+        let is_printable = name.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+        if !is_printable && name.chars().any(char::is_control) {
             return Err(InvalidTopicName::ControlCharacter);
         }
         if name.ends_with('/') || name.as_bytes().windows(2).any(|pair| pair == b"//") {

@@ -1,4 +1,5 @@
-//! [`Handlers`]: the route of one kind of channel. It finds the handler of each call, runs it, and delivers its answer.
+//! [`Handlers`]: the route of one kind of channel. It finds the handler of each call, runs it, and leaves its answer
+//! with the current call.
 //!
 //! Whatever a handler does wrong fails only its call.
 
@@ -26,7 +27,7 @@ use super::{
     channel::{BoundChannel, HandlerInfo},
     functions::{Bound, CallReason},
     refuse,
-    transactions::{CallAnswer, TransactionalCall, Transactions},
+    transactions::{TransactionalCall, Transactions},
 };
 use crate::{
     api::{
@@ -35,7 +36,7 @@ use crate::{
         session::Session,
     },
     base::{CauseLimiter, clock, logging::warn, message_of, without_data},
-    hub::{AnswerSlot, Call, CallCounts, CurrentCall, HANDLER_TIME_LIMIT, current_question, show},
+    hub::{Call, CallCounts, CurrentCall, HANDLER_TIME_LIMIT, show},
     id::Principal,
     message::{Message, event::Named, refusal::code},
     proto::{CallError, ChannelPart, Close, FailureKind, ShownBy},
@@ -67,8 +68,6 @@ struct Run<'a> {
     handler: &'a NamedHandler,
     session: &'a Session,
     data: &'a RawValue,
-    /// Where the answer goes, unless the call is a push.
-    slot: Option<AnswerSlot>,
 }
 
 impl Handlers {
@@ -90,17 +89,12 @@ impl Handlers {
         }
     }
 
-    /// Finds the handler that a call names, and runs it. The answer goes into `slot`, which a push does not have.
-    async fn handle(
-        &self,
-        session: &Session,
-        message: Message,
-        slot: Option<AnswerSlot>,
-    ) -> Result<(), CallError> {
+    /// Finds the handler that a call names, and runs it.
+    async fn handle(&self, session: &Session, message: Message) -> Result<(), CallError> {
         let (handler, data) =
             self.find(session, &message).map_err(HandlerError::into_call_error)?;
         CurrentCall::set_handler(&self.pattern, Some(handler.info.name));
-        Run { channel: self, handler, session, data, slot }.run_and_count().await
+        Run { channel: self, handler, session, data }.run_and_count().await
     }
 
     /// Returns the handler of a call, and the call's data. A key in the call becomes the id of the current call.
@@ -172,7 +166,7 @@ impl Run<'_> {
         result.map_err(|error| self.named(error))
     }
 
-    /// Checks the caller's right to write, runs the handler, publishes its change, and delivers its answer.
+    /// Checks the caller's right to write, runs the handler, publishes its change, and sets its answer.
     async fn answer(&self) -> Result {
         let Self { handler, session, data, .. } = *self;
         let may_call = session
@@ -189,14 +183,18 @@ impl Run<'_> {
                 handler.function.call(CallReason::Call(session, data)).await?.publish(session)?
             }
         };
-        self.deliver(answer).await
+        CurrentCall::set_answer(answer);
+        Ok(())
     }
 
-    /// Delivers the outcome that an earlier run has committed, if there is one.
+    /// Sets the outcome that an earlier run has committed, if there is one.
     async fn answer_again(&self) -> Option<Result> {
         let (database, call) = self.in_database()?;
         Some(match database.look_up(call).await {
-            Ok(answer) => self.deliver(answer?).await,
+            Ok(answer) => {
+                CurrentCall::set_answer(answer?);
+                Ok(())
+            }
             Err(error) => Err(error),
         })
     }
@@ -211,19 +209,6 @@ impl Run<'_> {
             database,
             TransactionalCall { session, name: info.name, data, handler: function, has_state },
         ))
-    }
-
-    async fn deliver(&self, answer: CallAnswer) -> Result {
-        let session = self.session;
-        // A call that is not stored has a slot for its answer. A push is answered by a message, if its client waits.
-        match (answer, &self.slot) {
-            (Some(answer), Some(slot)) => slot.set(answer),
-            (Some(answer), None) if current_question(session.id()).is_some() => {
-                session.answer(answer).await?;
-            }
-            _ => {} // Nobody waits, or the caller gets an empty answer.
-        }
-        Ok(())
     }
 
     /// Adds the event's name to an error's cause, which the session logs. Warns if the error asks for another run.
@@ -281,17 +266,12 @@ impl AnyHandler for Handlers {
     fn answer_again<'a>(
         &'a self,
         session: &'a Session,
-        call: Call,
+        message: &'a Message,
     ) -> BoxFuture<'a, Option<Result<(), CallError>>> {
         Box::pin(async move {
-            let (message, slot) = match call {
-                Call::Message(message) => (message, None),
-                Call::Asked(message, slot) => (message, Some(slot)),
-                _ => return None,
-            };
             self.transactions.as_ref()?;
-            let (handler, data) = self.find(session, &message).ok()?;
-            let run = Run { channel: self, handler, session, data, slot };
+            let (handler, data) = self.find(session, message).ok()?;
+            let run = Run { channel: self, handler, session, data };
             Some(run.answer_again().await?.map_err(HandlerError::into_call_error))
         })
     }
@@ -320,11 +300,7 @@ impl AnyHandler for Handlers {
         call: Call,
     ) -> BoxFuture<'a, Result<(), CallError>> {
         match call {
-            Call::Message(message) => {
-                let answer_slot = None;
-                Box::pin(self.handle(session, message, answer_slot))
-            }
-            Call::Asked(message, slot) => Box::pin(self.handle(session, message, Some(slot))),
+            Call::Message(message) => Box::pin(self.handle(session, message)),
             Call::Ready => {
                 Box::pin(async { Ok(session.join(session.path()).await.map_err(Close::from)?) })
             }

@@ -185,6 +185,8 @@ pub(crate) mod code {
     pub(crate) const INVALID_DATA: &str = "invalid_data";
     /// No channel has this path.
     pub(crate) const NOT_FOUND: &str = "not_found";
+    /// A rate limit would admit a call only after its timeout.
+    pub(crate) const RATE_LIMITED: &str = "rate_limited";
     /// A final refusal that no other code fits.
     pub(crate) const REFUSED: &str = "refused";
     /// A call, an answer, an event or a state exceeds its limit.

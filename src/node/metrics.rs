@@ -274,6 +274,10 @@ fn write_load(page: &mut MetricsPage, load: LoadFigures) {
     page.gauge("lock_hold_max_seconds", help).value(load.longest_hold.as_secs_f64());
     page.counter("lock_held_seconds_total", "Time for which the core's lock was held.")
         .value(load.held.as_secs_f64());
+    if let Some(busy) = load.peer_thread_busy {
+        let help = "Time for which the one thread that talks to peers was busy.";
+        page.counter("cluster_thread_busy_seconds_total", help).value(busy.as_secs_f64());
+    }
     let help = "Messages and requests of clients that have waited, because this node or a peer was behind.";
     page.counter("overload_waits_total", help).value(load.waits);
 }

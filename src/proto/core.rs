@@ -29,6 +29,7 @@ mod links;
 mod management;
 mod members;
 mod memberships;
+mod outcomes;
 mod outputs;
 mod pauses;
 mod posts;
@@ -96,6 +97,8 @@ use restoration::Restoration;
 #[cfg(feature = "node")]
 pub(crate) use members::MemberFacts;
 pub use outputs::{CoreEvent, Ended, Outputs};
+#[cfg(feature = "node")]
+pub(crate) use push_scheduler::BegunPush;
 pub use pushes::Push;
 
 /// The reason that the client of a channel receives after [`Core::leave`].
@@ -135,6 +138,7 @@ pub struct Core {
     orphans: Orphans,
     pushes: Pushes,
     confirmations: ConfirmationBatching,
+    outcomes: outcomes::OutcomeWork,
     posts: Posts,
     large: LargeTopics,
     subscriptions: Subscriptions,
@@ -184,6 +188,7 @@ impl Core {
             orphans: Orphans::default(),
             pushes: Pushes::default(),
             confirmations: ConfirmationBatching::default(),
+            outcomes: outcomes::OutcomeWork::default(),
             posts: Posts::default(),
             large: LargeTopics::default(),
             subscriptions: Subscriptions::default(),
@@ -513,6 +518,7 @@ impl Core {
             Change::Missing { topic, before } => {
                 self.subscriptions.handle_missing(&topic, &before);
             }
+            Change::Outcome(session) => self.handle_outcome(session),
             Change::Pushed { session, key } => self.handle_push_accepted(session, &key, now),
             Change::RunEnded(session) => self.advance_wait(session, now),
             Change::Rechecked { record } => self.handle_recheck(&record, now),

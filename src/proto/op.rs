@@ -8,8 +8,8 @@ use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        Choice, CloseReason, Detachment, Dismissal, Position, PushFacts, Recipients, SessionState,
-        Stamp,
+        CallOutcome, Choice, CloseReason, Detachment, Dismissal, Position, PushFacts, Recipients,
+        SessionState, Stamp,
     },
 };
 
@@ -103,6 +103,16 @@ pub enum Op {
         /// The client's key for it.
         key: PushKey,
     },
+    /// Does the same as [`Handled`](Self::Handled), and has what the push's client waits for. Earlier versions read it
+    /// as that.
+    HandledWith {
+        /// The session that sent it.
+        session: SessionId,
+        /// The client's key for it.
+        key: PushKey,
+        /// The handler's answer or refusal.
+        outcome: CallOutcome,
+    },
     /// A session joined a topic, and reads it from a position on.
     Joined {
         /// The session.
@@ -125,6 +135,8 @@ pub enum Op {
         /// The position at which it stops.
         until: Position,
     },
+    /// The clients of these sessions have the outcomes that operations before these positions have brought.
+    OutcomesConfirmed(Vec<(SessionId, Position)>),
     /// A message was published. This operation's number is part of the message's id.
     Published {
         /// The topic.
@@ -243,7 +255,7 @@ impl Op {
         match self {
             // The question may have been asked on any node.
             Self::Accepted { key, .. } | Self::AcceptedWith { key, .. } => key.answered().is_none(),
-            Self::Published { .. } | Self::Handled { .. } => true,
+            Self::Published { .. } | Self::Handled { .. } | Self::HandledWith { .. } => true,
             _ => false,
         }
     }
@@ -257,6 +269,7 @@ impl Op {
             | Self::Chosen { session, .. }
             | Self::Departed { session, .. }
             | Self::Handled { session, .. }
+            | Self::HandledWith { session, .. }
             | Self::Joined { session, .. }
             | Self::Left { session, .. }
             | Self::SessionDetached { session, .. }
@@ -264,6 +277,7 @@ impl Op {
             Self::ClosedKnowing { .. }
             | Self::Dismissed(_)
             | Self::Follows { .. }
+            | Self::OutcomesConfirmed(_)
             | Self::Published { .. }
             | Self::RecordSet { .. }
             | Self::Resumed { .. }

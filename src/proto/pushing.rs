@@ -17,5 +17,6 @@ pub(super) mod repeats;
 pub(super) mod runner;
 #[cfg(feature = "node")]
 pub(super) mod series_name;
+pub(super) mod unconfirmed;
 pub(super) mod waits;
 pub(super) mod watches;

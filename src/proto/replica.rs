@@ -53,7 +53,10 @@ use super::{
     Threshold, TopicKey, Topics,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
-    pushing::{handled_keys::HandledKeys, outcomes::Outcomes, runner::Runner},
+    pushing::{
+        handled_keys::HandledKeys, outcomes::Outcomes, runner::Runner,
+        unconfirmed::UnconfirmedOutcomes,
+    },
     replication::doubts::Doubts,
     sessions::attributes::ENDED,
 };
@@ -111,16 +114,21 @@ pub(super) struct KnownSession {
     pub(super) inbox: Inbox,
     /// The answers to those of them that the client may send again.
     pub(super) outcomes: Outcomes,
+    pub(super) unconfirmed: UnconfirmedOutcomes,
     pub(super) attributes: Attributes,
 }
 
 impl KnownSession {
     fn new(session: SessionRecord) -> Self {
-        let topics = Vec::new();
-        let departed = VecDeque::new();
-        let inbox = Inbox::default();
-        let attributes = Attributes::default();
-        Self { session, topics, departed, inbox, outcomes: Outcomes::default(), attributes }
+        Self {
+            session,
+            topics: Vec::new(),
+            departed: VecDeque::new(),
+            inbox: Inbox::default(),
+            outcomes: Outcomes::default(),
+            unconfirmed: UnconfirmedOutcomes::default(),
+            attributes: Attributes::default(),
+        }
     }
 
     /// Returns the session as claims and snapshots carry it.
@@ -582,7 +590,6 @@ impl Replica {
     }
 
     /// Returns whether a session is in a channel to which the gate has let it write.
-    #[cfg(feature = "node")]
     pub(crate) fn is_writer(&self, session: SessionId, topic: &str) -> bool {
         let topic = self.topics.find_text(topic).map(|key| self.topics.get(key));
         let member = topic.and_then(|topic| topic.members.get(&session));

@@ -22,6 +22,7 @@
 pub(crate) mod channels;
 mod encoded;
 mod frame;
+mod frequent;
 mod hello;
 #[cfg(feature = "sim")]
 mod later;
@@ -119,6 +120,16 @@ mod kind {
     pub(super) const CLAIM_ANSWER: u8 = 52;
     pub(super) const DETOUR: u8 = 53;
     pub(super) const GRACE_PERIODS: u8 = 54;
+    pub(super) const OUTCOMES_CONFIRMED: u8 = 55;
+}
+
+/// The revisions of the protocol, by what each has added. A node names its own in its hello.
+pub(crate) mod revision {
+    /// The events of a push are numbered by their kinds.
+    pub(crate) const EVENT_KINDS: u16 = 1;
+    /// The outcome of a call travels with the record that the call is handled.
+    pub(crate) const OUTCOMES: u16 = 2;
+    pub(crate) const OURS: u16 = OUTCOMES;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use super::{history::fill_pages, stock::try_detach_after_return};
 use crate::{
     base::clock,
-    hub::{AttachmentStep, Call, GatedMailbox, HeldPage, Hub, LastLoan, WantedMark},
+    hub::{AttachmentStep, Call, GatedMailbox, HeldPage, Hub, IsIdle, LastLoan, WantedMark},
     id::{PushKey, SessionId, TopicName},
     message::Message,
     proto::{
@@ -136,13 +136,23 @@ impl Feed {
         }
     }
 
-    /// Passes a push of the client to the core.
+    /// Passes a push of the client to the core, and runs its handler in this task until that has to wait.
     ///
     /// # Errors
     ///
     /// The client may only read.
-    pub(crate) fn push(&self, key: &PushKey, message: &Message) -> Result<Push, Close> {
-        self.push_with(key, message, PushFacts::of_key(key))
+    pub(crate) fn push_and_run(&self, key: &PushKey, message: &Message) -> Result<Push, Close> {
+        self.check_push(key, message)?;
+        let (facts, no_post) = (PushFacts::of_key(key), None);
+        Ok(self.mailbox.call_returned_by(|IsIdle(is_idle)| {
+            let running = self.hub.begin_run();
+            let (push, begun) = self.hub.with(|core, now| {
+                let push = core.push_for(self.key(), no_post, key, message, facts, now);
+                let may_begin = is_idle && push == Push::Accepted;
+                (push, if may_begin { core.begin_accepted(self.key(), now) } else { None })
+            });
+            (push, begun.map(|begun| Call::Begun(Box::new(begun), running)))
+        }))
     }
 
     /// Passes a client's push to the core, and returns whether it is accepted, deferred or refused. `facts` is what the
@@ -153,11 +163,17 @@ impl Feed {
         message: &Message,
         facts: PushFacts,
     ) -> Result<Push, Close> {
-        if super::request::received::is_write(key, message) {
-            self.mailbox.check_write()?;
-        }
+        self.check_push(key, message)?;
         let no_post = None;
         Ok(self.hub.with(|core, now| core.push_for(self.key(), no_post, key, message, facts, now)))
+    }
+
+    fn check_push(&self, key: &PushKey, message: &Message) -> Result<(), Close> {
+        if super::request::received::is_write(key, message) {
+            self.mailbox.check_write()
+        } else {
+            Ok(())
+        }
     }
 
     /// Sets a mark after all messages taken so far, and returns it with its position in `topic`.
@@ -276,8 +292,8 @@ impl Feed {
 
     /// Returns whether a recheck has ended this connection, or has left it open only for an answer.
     #[cfg(any(feature = "grpc", feature = "socketio"))]
-    pub(super) fn is_rechecked(&self) -> bool {
-        self.hub.is_rechecked(self.key())
+    pub(super) fn is_ending_for_recheck(&self) -> bool {
+        self.hub.is_ending_for_recheck(self.key())
     }
 
     pub(crate) fn hub(&self) -> &Arc<Hub> {

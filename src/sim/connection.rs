@@ -19,7 +19,7 @@ use crate::{
         connection::{Evidence, Transport},
     },
     id::{SessionId, TopicName},
-    proto::{Batch, Close, CloseCode, Core, Holder, Push},
+    proto::{Batch, Close, CloseCode, Core, Holder, Push, PushFacts},
     server::{Feed, feed::BUDGET},
 };
 
@@ -238,7 +238,7 @@ fn push(feed: &Feed, state: &Mutex<ClientState>) {
     }
     loop {
         let Some((key, message)) = state.lock().to_push() else { return };
-        match feed.push(&key, &message) {
+        match feed.push_with(&key, &message, PushFacts::of_key(&key)) {
             Ok(Push::Accepted) => state.lock().handle_pushed(&key),
             Ok(Push::Later) => return,
             Ok(Push::Refused(why)) => state.lock().handle_refused(&key, why.to_string()),

@@ -288,6 +288,7 @@ impl AnyHandler for Namespace {
                     }
                 }
                 Call::Push(_)
+                | Call::Begun(..)
                 | Call::Heartbeat
                 | Call::Resumed
                 | Call::Gap(_)

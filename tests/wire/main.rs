@@ -138,6 +138,7 @@ fn an_incomplete_header_is_an_error() {
         "accepted-facts",
         "claimed-attributes",
         "closed-knowing",
+        "handled-outcome",
         "hello-revision",
         "published-timed",
         "published-traced",

@@ -334,6 +334,8 @@ fn op_values() -> Vec<(&'static str, u64, Op)> {
         ),
         ("accepted-facts", 27, accepted_with_facts()),
         ("handled", 28, Op::Handled { session: session(1), key: PushKey::Named("a".into()) }),
+        ("handled-outcome", 28, handled_with_outcome()),
+        ("outcomes-confirmed", 29, outcomes_confirmed()),
         ("follows", 29, Op::Follows { after: MessageId::new(node(2), Seq::new(6)) }),
     ]
 }
@@ -421,6 +423,18 @@ fn order_17() -> PushKey {
 
 fn push_key() -> PushKey {
     PushKey::Counted { epoch: 0x5ee5, number: 7 }
+}
+
+fn handled_with_outcome() -> Op {
+    Op::HandledWith {
+        session: session(1),
+        key: "ask:0000000000005ee5.2".parse().expect("a key"),
+        outcome: exosphere::proto::CallOutcome::answer(Some("17".into())),
+    }
+}
+
+fn outcomes_confirmed() -> Op {
+    Op::OutcomesConfirmed(vec![(session(1), [(node(1), Seq::new(29))].into_iter().collect())])
 }
 
 fn accepted_with_facts() -> Op {

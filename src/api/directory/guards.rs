@@ -156,7 +156,7 @@ impl Session {
                 }
                 Ok(())
             });
-            if !permit.is_outdated(hub) {
+            if permit.validity(hub).is_valid() {
                 return Some(joined.map_err(Into::into));
             }
             let reason_for_client = None;

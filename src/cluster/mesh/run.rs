@@ -222,9 +222,8 @@ impl MeshTask {
         if !self.try_register_address(addr, peer, &connection).await {
             return;
         }
-        if greeted.hello.revision == 0 {
-            self.with_core(|core, _| core.handle_outdated_peer(peer)).await;
-        }
+        let revision = greeted.hello.revision;
+        self.with_core(|core, _| core.handle_peer_revision(peer, revision)).await;
         let next = self.peers.add(peer, addr, established, own);
         self.peers.record_remote_address(peer, connection.remote_address());
         let active_connection_ids =

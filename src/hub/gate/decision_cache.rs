@@ -44,7 +44,7 @@ impl CacheKey {
     pub(super) fn now(hub: &Hub, principal: Option<&Principal>) -> Self {
         Self {
             principal: principal.cloned(),
-            removals: principal.map(|user| hub.removals_of(user)),
+            removals: principal.map(|user| hub.removals().of(user)),
         }
     }
 

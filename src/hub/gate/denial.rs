@@ -78,7 +78,7 @@ impl Denial {
     }
 
     /// Creates the refusal of a user who was removed while the guards decided.
-    pub(crate) fn of_changing_access() -> Self {
+    pub(super) fn of_changing_access() -> Self {
         Self::for_now(Cause::Guard, "the user's access is changing: try again")
     }
 
@@ -143,7 +143,7 @@ impl Denial {
     }
 
     /// Creates the answer to a request that is older than a recheck of its user. A new one may follow at once.
-    pub(crate) fn of_recheck() -> Self {
+    pub(super) fn of_recheck() -> Self {
         let mut denial = Self::of_close(Cause::Authentication, Close::sign_in_again());
         denial.0.retry_after = Some(Duration::ZERO);
         denial

@@ -7,7 +7,7 @@ use std::{
 
 use super::{AccessPermit, Cause, Denial, RefusedClient, WriteAccess};
 use crate::{
-    hub::{AnswerSlot, Call, Hub, Mailbox, MailboxFull, mailbox::HandlerCall},
+    hub::{AnswerSlot, Call, Hub, IsIdle, Mailbox, MailboxFull, mailbox::HandlerCall},
     id::SessionId,
     message::Message,
     proto::Close,
@@ -108,9 +108,9 @@ impl<C: HandlerCall> GatedMailbox<C> {
         if self.check(&call).is_ok() { self.mailbox.try_call(call) } else { Ok(()) }
     }
 
-    /// See [`Mailbox::call_after`].
-    pub(crate) fn call_after<T>(&self, cause: impl FnOnce() -> T) -> T {
-        self.mailbox.call_after(cause)
+    /// See [`Mailbox::call_returned_by`].
+    pub(crate) fn call_returned_by<T>(&self, action: impl FnOnce(IsIdle) -> (T, Option<C>)) -> T {
+        self.mailbox.call_returned_by(action)
     }
 
     /// See [`Mailbox::ask`].

@@ -27,6 +27,26 @@ pub(crate) struct AccessPermit {
     pub(super) allowed: Option<Arc<Allowed>>,
     /// The count of the person's removals before the guards were asked.
     pub(super) removals: Option<u32>,
+    /// True if it is for a further topic of a session. A sign-out or a recheck finds that session by itself, so the age of
+    /// its request does not matter.
+    pub(super) has_session: bool,
+}
+
+/// Whether a permit still proves what it did.
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Validity {
+    Valid,
+    /// Its user may have been removed since, so the guards must be asked again.
+    AskGuardsAgain,
+    /// Its request proves nothing any more. The client gets this denial, and must make a new one.
+    NeedsNewRequest(Denial),
+}
+
+impl Validity {
+    pub(crate) fn is_valid(&self) -> bool {
+        matches!(self, Self::Valid)
+    }
 }
 
 /// Whether the holder of a permit may write.
@@ -55,6 +75,7 @@ impl AccessPermit {
             granted: Granted::new(),
             allowed: None,
             removals: None,
+            has_session: false,
         }
     }
 
@@ -96,7 +117,7 @@ impl AccessPermit {
             if intent.has_session() && previous.is_some() {
                 return Err(Denial::new(Cause::Authentication, OTHER_USER));
             }
-            self.removals = principal.as_ref().map(|user| hub.removals_of(user));
+            self.removals = principal.as_ref().map(|user| hub.removals().of(user));
         }
         self.requester.set_identity(principal, Some(self.topic.clone()));
         Ok(())
@@ -123,22 +144,22 @@ impl AccessPermit {
         self.allowed.as_ref()
     }
 
-    /// Returns the count of the person's removals before the guards were asked.
-    pub(crate) fn removals(&self) -> Option<u32> {
-        self.removals
+    /// Returns whether the client's access may have changed since the gate was asked.
+    pub(crate) fn validity(&self, hub: &Hub) -> Validity {
+        let of_request =
+            if self.has_session { Validity::Valid } else { self.requester.validity(hub) };
+        if of_request.is_valid() && self.is_outdated(hub) {
+            Validity::AskGuardsAgain
+        } else {
+            of_request
+        }
     }
 
     /// Returns whether the person may have been removed since the guards were asked.
-    pub(crate) fn is_outdated(&self, hub: &Hub) -> bool {
+    pub(super) fn is_outdated(&self, hub: &Hub) -> bool {
         self.removals
             .zip(self.principal())
-            .is_some_and(|(before, user)| hub.removals_of(user) != before)
-    }
-
-    /// Returns whether a connection that has just begun with this permit must be replaced. A removal or a recheck
-    /// has then come too early to find it.
-    pub(crate) fn needs_new_request(&self, hub: &Hub) -> bool {
-        self.is_outdated(hub) || self.requester.is_rechecked(hub) || self.requester.is_stale(hub)
+            .is_some_and(|(before, user)| hub.removals().of(user) != before)
     }
 
     /// Returns why the client may only read, if a guard has said so.

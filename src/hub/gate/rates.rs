@@ -29,6 +29,13 @@ use crate::{
 /// How many subscriptions and pages a channel allows in the period of its rate, however few calls it allows.
 const MIN_READS: u64 = 60;
 
+/// How fast a client's calls are refused for a rate. Further refusals wait.
+const REFUSALS: Rates = Rates {
+    messages: Rate::new(300, Duration::from_secs(10)),
+    bytes: Rate::new(1 << 20, Duration::from_secs(10)),
+    ..Rates::UNLIMITED
+};
+
 /// The rate limits of the clients of some paths: see [`Builder::rate_limit`](crate::Builder::rate_limit).
 ///
 /// The defaults lie above what real clients do. They bound a flood, and are no protection for a small application.
@@ -174,6 +181,11 @@ impl BucketOwner {
     pub(crate) fn for_ephemeral_calls(self) -> Self {
         Self { sender: !self.sender, ..self }
     }
+
+    /// Returns the buckets of the calls that are refused because they would wait too long for a rate.
+    pub(crate) fn for_refusals(self) -> Self {
+        Self { rule: Rule::Refusals, sender: self.sender ^ 1, owner: self.owner ^ 1 }
+    }
 }
 
 /// Which limits apply to a path.
@@ -185,6 +197,8 @@ enum Rule {
     ChannelReads(usize),
     /// Those of the pattern with this index.
     Pattern(usize),
+    /// [`REFUSALS`], whatever the path.
+    Refusals,
     Default,
 }
 
@@ -406,6 +420,7 @@ impl RateLimiter {
                 Some(rates.messages(Rate { count, ..rates.messages }))
             }
             Rule::Pattern(index) => self.rules.get(index).map(|(_, rates)| *rates),
+            Rule::Refusals => Some(REFUSALS),
             Rule::Default => None,
         }
     }

@@ -106,7 +106,7 @@ impl Removals {
     }
 
     /// Returns a number that changes with each removal of this person.
-    pub(in crate::hub) fn of(&self, principal: &Principal) -> u32 {
+    pub(super) fn of(&self, principal: &Principal) -> u32 {
         self.removal_counts[counter_index(principal)].load(SeqCst)
     }
 }

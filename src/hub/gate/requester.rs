@@ -9,6 +9,7 @@ use std::{
 
 use http::{HeaderValue, Request, request::Parts};
 
+use super::{Denial, Validity};
 use crate::{
     base::clock,
     hub::{Hub, connection::ClientRequest},
@@ -183,10 +184,21 @@ impl Requester {
         }
     }
 
+    /// Returns whether this request may still begin a connection.
+    pub(crate) fn validity(&self, hub: &Hub) -> Validity {
+        if self.is_rechecked(hub) {
+            Validity::NeedsNewRequest(Denial::of_recheck())
+        } else if self.is_stale(hub) {
+            Validity::NeedsNewRequest(Denial::of_stale_request())
+        } else {
+            Validity::Valid
+        }
+    }
+
     /// Returns whether the user may have been signed out since the request arrived, or its credential has expired.
     ///
     /// Such a request proves nothing any more: a middleware or a proxy may have written the user into it.
-    pub(crate) fn is_stale(&self, hub: &Hub) -> bool {
+    pub(super) fn is_stale(&self, hub: &Hub) -> bool {
         self.holder.principal.as_ref().is_some_and(|user| {
             hub.removals().is_signed_out_since(user, self.known_sign_outs)
                 || user.time_left(clock::calendar()) == Some(Duration::ZERO)
@@ -200,7 +212,7 @@ impl Requester {
 
     /// Returns whether the user may have been rechecked since the request arrived. A second sign-in with this request
     /// would not do, because it holds what a middleware has found out earlier.
-    pub(crate) fn is_rechecked(&self, hub: &Hub) -> bool {
+    pub(super) fn is_rechecked(&self, hub: &Hub) -> bool {
         let user = self.holder.principal.as_ref();
         user.is_some_and(|user| hub.removals().rechecks.has_since(user, self.known_rechecks))
     }

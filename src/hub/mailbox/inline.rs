@@ -14,6 +14,9 @@ use tracing::Span;
 
 use super::{HandlerCall, Mailbox, MailboxFull, QueuedCall};
 
+/// Whether no call of a mailbox runs or waits.
+pub(crate) struct IsIdle(pub(crate) bool);
+
 impl<C: HandlerCall> Mailbox<C> {
     /// Does the same as [`try_post`](Self::try_post), but calls an idle handler before it returns.
     ///
@@ -21,7 +24,7 @@ impl<C: HandlerCall> Mailbox<C> {
     pub(crate) fn try_call(self: &Arc<Self>, call: C) -> Result<(), MailboxFull<C>> {
         let order = self.handler.order_of(&call);
         let mut queue = self.queue.lock();
-        if queue.is_starting || !queue.running.is_empty() || !queue.calls.is_empty() {
+        if !queue.is_idle() {
             drop(queue);
             return self.call_after(|| self.try_post(call));
         }
@@ -35,10 +38,35 @@ impl<C: HandlerCall> Mailbox<C> {
 
     /// Runs `action`, which may queue a call in this mailbox, and returns its result. If that call may begin, it does so
     /// in the current task.
-    pub(crate) fn call_after<T>(self: &Arc<Self>, action: impl FnOnce() -> T) -> T {
+    pub(super) fn call_after<T>(self: &Arc<Self>, action: impl FnOnce() -> T) -> T {
         let is_starter = self.try_become_starter();
         let result = action();
         if is_starter && let Some(queued) = self.take() {
+            self.start_one(queued);
+        }
+        result
+    }
+
+    /// Does the same as [`call_after`](Self::call_after). If the mailbox is idle, `action` is told so, and may return its
+    /// call instead of queueing it.
+    pub(crate) fn call_returned_by<T>(
+        self: &Arc<Self>,
+        action: impl FnOnce(IsIdle) -> (T, Option<C>),
+    ) -> T {
+        let mut queue = self.queue.lock();
+        if !queue.is_idle() || queue.ended.is_some() {
+            drop(queue);
+            return self.call_after(|| action(IsIdle(false)).0);
+        }
+        queue.is_starting = true;
+        drop(queue);
+        let (result, call) = action(IsIdle(true));
+        let returned = call.map(|call| {
+            let order = self.handler.order_of(&call);
+            self.queue.lock().mark_running(order);
+            QueuedCall { call, order, answer: None }
+        });
+        if let Some(queued) = returned.or_else(|| self.take()) {
             self.start_one(queued);
         }
         result

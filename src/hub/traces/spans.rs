@@ -55,9 +55,10 @@ impl Publish {
             messaging.message.id = field::Empty,
             error.type = field::Empty,
         );
-        if !span.is_disabled() {
-            span.record("otel.name", format!("publish {topic}"));
+        if span.is_disabled() {
+            return (Self(Span::none()), message);
         }
+        span.record("otel.name", format!("publish {topic}"));
         if let Some(trace) = message.trace() {
             continue_trace(&span, trace);
         }
@@ -76,6 +77,7 @@ impl Publish {
     /// Ends the span with the result of the publish.
     pub(super) fn end<E: ToString>(self, published: &Result<MessageId, E>) {
         match published {
+            _ if self.0.is_disabled() => return,
             Ok(id) => self.0.record("messaging.message.id", field::display(id)),
             Err(error) => self.0.record("error.type", error.to_string()),
         };

@@ -64,6 +64,7 @@ impl Core {
             );
             batch.acknowledged.extend(attachment.acknowledged.drain(..));
         }
+        self.read_outcomes(key, &mut batch);
         if !batch.is_empty() {
             self.queues.push(CoreEvent::LastWords { key, batch });
         }
@@ -71,16 +72,18 @@ impl Core {
 
     /// Returns the answers and notices that a session's client has not confirmed, except those with pages of history.
     pub(crate) fn unconfirmed_notices(&self, session: SessionId) -> Vec<Arc<Entry>> {
-        let Some(private_topic) = self.replica.topics().by_name(&TopicName::private(session))
-        else {
-            return Vec::new();
-        };
-        let confirmed = private_topic.settled().unwrap_or_default();
+        let name = TopicName::private(session);
+        let private_topic = self.replica.topics().by_name(&name);
+        let confirmed = private_topic.and_then(|topic| topic.settled()).unwrap_or_default();
         let is_unconfirmed_notice = |entry: &&Arc<Entry>| {
             !confirmed.covers(entry.id)
                 && entry.to.include_application()
                 && entry.cause().and_then(Cause::as_answer).is_some()
         };
-        private_topic.log.iter().filter(is_unconfirmed_notice).cloned().collect()
+        let messages = private_topic.into_iter().flat_map(|topic| topic.log.iter());
+        let outcomes = self.replica.unconfirmed_outcomes(session).into_iter();
+        let outcomes = outcomes.flat_map(|outcomes| outcomes.iter());
+        let outcomes = outcomes.map(|outcome| Arc::new(outcome.to_entry(session, name.clone())));
+        messages.filter(is_unconfirmed_notice).cloned().chain(outcomes).collect()
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     proto::{
         Op, Position,
         replication::{peers::Source, sync_state::Awaited, uptime::PRECISION},
-        wire::{Encoded, Frame},
+        wire::{Encoded, Frame, revision},
     },
 };
 
@@ -68,7 +68,18 @@ impl Core {
 
     /// Records that `peer` runs version 0.2.0 or an earlier one.
     pub fn handle_outdated_peer(&mut self, peer: NodeId) {
-        self.peers.liveness.outdated.insert(peer);
+        self.handle_peer_revision(peer, 0);
+    }
+
+    /// Records the revision of the protocol that a peer has named in its hello. Call it before
+    /// [`handle_link_up`](Self::handle_link_up).
+    pub fn handle_peer_revision(&mut self, peer: NodeId, revision: u16) {
+        if revision < revision::OURS {
+            self.peers.liveness.outdated.insert(peer, revision);
+        }
+        if revision < revision::OUTCOMES {
+            self.outcomes.convert_all();
+        }
     }
 
     /// Handles the loss of the link to `peer`. Frames on their way may be lost, and are sent again later.
@@ -400,7 +411,7 @@ impl Core {
     /// claim of a session that is connected here is also recorded with that connection.
     pub(super) fn try_apply_next(&mut self, id: MessageId, op: Op, now: Instant) -> bool {
         let is_next = id.seq == self.replica.applied().get(id.origin);
-        let op = if is_next { self.replica.doubts.suspend(id, op) } else { op };
+        let op = if is_next { self.replica.suspend(id, op, now) } else { op };
         if is_next {
             self.set_now(now);
             self.take_final_messages(&op);

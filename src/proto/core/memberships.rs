@@ -295,7 +295,6 @@ impl Core {
 
     /// Returns whether a session is not ending, and has a connection here that the gate has admitted to a channel as a
     /// writer.
-    #[cfg(feature = "node")]
     pub(crate) fn is_connected_writer(&self, session: SessionId, topic: &str) -> bool {
         let Some(key) = self.attachment_of(session) else { return false };
         self.replica.is_writer(session, topic)

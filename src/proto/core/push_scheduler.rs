@@ -12,10 +12,10 @@ use crate::{
     id::{MessageId, PushKey, Seq, SessionId},
     message::Message,
     proto::{
-        Core, CoreEvent, Op, OpenPush, Parting, PushQueue,
+        AttachmentKey, Core, CoreEvent, Op, OpenPush, Parting, PushFacts, PushQueue,
         pushing::{
             fence::{Fence, Missing},
-            queues::ChannelTopics,
+            queues::{self, ChannelTopics},
             runner::Runner,
         },
         replication::sync_state::Freshness,
@@ -30,6 +30,22 @@ pub(super) struct Scheduling {
     last_run: Seq,
     /// True if this node leaves further pushes to its peers.
     is_stopped: bool,
+}
+
+/// A push that this node has begun.
+#[derive(Debug)]
+pub(crate) struct BegunPush {
+    pub(crate) key: PushKey,
+    pub(crate) queue: PushQueue,
+    pub(crate) message: Message,
+    pub(crate) facts: PushFacts,
+    pub(crate) arrived_at: Instant,
+    pub(crate) began: Instant,
+    /// True if it must be dropped, because a store has brought it that may be outdated.
+    pub(crate) is_stale: bool,
+    /// True if its client is connected here as a writer of its channel, and has not withdrawn it. The driver clears this
+    /// once the push has to wait.
+    pub(crate) is_checked: bool,
 }
 
 impl Core {
@@ -66,21 +82,88 @@ impl Core {
         queue: PushQueue,
         now: Instant,
     ) -> Option<(PushKey, Message)> {
+        self.begin_unchecked(session, queue, now).map(|push| (push.key, push.message))
+    }
+
+    /// Does the same as [`begin_push_in`](Self::begin_push_in), and returns all that the push's run must know.
+    pub(crate) fn begin_next(
+        &mut self,
+        session: SessionId,
+        queue: PushQueue,
+        now: Instant,
+    ) -> Option<BegunPush> {
+        let push = self.begin_unchecked(session, queue, now)?;
+        let own_path = || Some(&*self.replica.session(session)?.path);
+        let topic = queues::topic_of(&push.message).or_else(own_path);
+        let is_checked = topic.is_some_and(|topic| self.is_connected_writer(session, topic))
+            && !self.is_call_withdrawn(session, &push.key, now);
+        Some(BegunPush {
+            is_checked,
+            is_stale: self.is_call_stale(session, &push.key, now),
+            ..push
+        })
+    }
+
+    /// Begins the call to an `App` that a connection has just brought, in place of reporting it. Does nothing unless it
+    /// is the only open push of a session that is ready, and waits for nothing.
+    pub(crate) fn begin_accepted(&mut self, key: AttachmentKey, now: Instant) -> Option<BegunPush> {
+        let session = self.session_of(key)?;
+        let queue = match self.outputs().events.back()? {
+            CoreEvent::Queued { session: sender, queue: queue @ PushQueue::Channel(_) }
+                if sender.id == session && sender.ready =>
+            {
+                *queue
+            }
+            _ => return None,
+        };
+        let mut open = self.replica.inbox(session)?.open();
+        // A push that another node has accepted may have been withdrawn, or come from an old store.
+        let is_new = open.next()?.id.origin == self.id && open.next().is_none();
+        drop(open);
+        if !is_new || self.waits.get(session).is_some() || self.held_topics(key).next().is_some() {
+            return None;
+        }
+        self.outputs().events.pop_back();
+        let Some(push) = self.begin_unchecked(session, queue, now) else {
+            self.report_queue(session, queue);
+            return None;
+        };
+        Some(BegunPush {
+            is_checked: push.facts.is_from_writer && !self.is_ending(session),
+            ..push
+        })
+    }
+
+    fn begin_unchecked(
+        &mut self,
+        session: SessionId,
+        queue: PushQueue,
+        now: Instant,
+    ) -> Option<BegunPush> {
         if !self.may_begin_push(session, queue, now) {
             return None;
         }
         self.scheduling.last_run = self.scheduling.last_run.next();
         let runner = Runner(MessageId::new(self.id, self.scheduling.last_run));
-        let is_in_queue =
-            |push: &OpenPush| self.scheduling.topics.queue_of(&push.key, &push.message) == queue;
-        let OpenPush { key, id, message, .. } =
-            self.replica.inbox_mut(session)?.begin(runner, is_in_queue)?.clone();
+        let is_in_queue = |push: &OpenPush| self.scheduling.topics.queue_of_open(push) == queue;
+        let push = self.replica.inbox_mut(session)?.begin(runner, is_in_queue)?;
+        let accepted_by = push.id;
+        let begun = BegunPush {
+            key: push.key.clone(),
+            queue,
+            message: push.message.clone(),
+            facts: push.facts,
+            arrived_at: push.arrived_at.unwrap_or(now),
+            began: now,
+            is_stale: false,
+            is_checked: false,
+        };
         // Peers must apply the push before its effects, or they could not record those effects.
-        if !self.replica.is_retired(id.origin) {
-            self.follow_journal(id.origin, id.seq.next(), now);
+        if !self.replica.is_retired(accepted_by.origin) {
+            self.follow_journal(accepted_by.origin, accepted_by.seq.next(), now);
         }
         self.follow_handled_pushes(session, now);
-        Some((key, message))
+        Some(begun)
     }
 
     /// Reports a queue again if it has further pushes. Those of the session's own queue are reported one by one.
@@ -149,16 +232,18 @@ impl Core {
 
     /// Handles a push that any node has accepted.
     pub(super) fn handle_push_accepted(&mut self, session: SessionId, key: &PushKey, now: Instant) {
-        let is_foreign = |push: &OpenPush| push.id.origin != self.id;
-        if self.replica.open_push(session, key).is_some_and(is_foreign)
-            && self.replica.owner(session) == Some(self.id)
-            && !self.is_taking_over(session)
-        {
+        if self.replica.owner(session) != Some(self.id) {
+            return;
+        }
+        let Some(push) = self.replica.inbox_mut(session).and_then(|inbox| inbox.find_mut(key))
+        else {
+            return;
+        };
+        let queue = *push.queue.insert(self.scheduling.topics.queue_of(key, &push.message));
+        if push.id.origin != self.id && !self.is_taking_over(session) {
             self.raise_fence(session, now); // The accepting node took itself for the owner, and may run the push.
         }
-        if let Some(push) = self.replica.open_push(session, key) {
-            self.report_queue(session, self.queue_of(push));
-        }
+        self.report_queue(session, queue);
     }
 
     /// Queues an event, so that the hub runs a push that is not handled yet. Does nothing unless this node owns the
@@ -214,7 +299,7 @@ impl Core {
     }
 
     pub(super) fn queue_of(&self, push: &OpenPush) -> PushQueue {
-        self.scheduling.topics.queue_of(&push.key, &push.message)
+        self.scheduling.topics.queue_of_open(push)
     }
 
     pub(super) fn has_open_push_in(&self, session: SessionId, queue: PushQueue) -> bool {

@@ -12,7 +12,7 @@ use crate::{
     message::Message,
     proto::{
         CloseReason, Durability, Inbox, Op, PostKey, PushFacts, PushQueue, Recipients, Threshold,
-        pushing::pushes::UnacknowledgedPush,
+        pushing::pushes::UnacknowledgedPush, wire::revision,
     },
 };
 
@@ -154,7 +154,8 @@ impl Core {
     ) {
         let skips_numbers =
             self.replica.inbox(session).is_some_and(|inbox| inbox.would_skip_numbers(key));
-        let facts = PushFacts { numbers_by_kind: !self.peers.liveness.has_outdated(), ..facts };
+        let numbers_by_kind = !self.peers.liveness.has_peer_before(revision::EVENT_KINDS);
+        let facts = PushFacts { numbers_by_kind, ..facts };
         #[cfg(feature = "node")]
         let facts = facts.with_sender(&self.replica, session, message);
         self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);

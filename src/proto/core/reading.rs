@@ -41,8 +41,9 @@ impl Core {
                 batch.acknowledged.extend(attachment.acknowledged.drain(..));
             }
             let topic = |topic| self.replica.topics().get(topic);
-            let awaits_position = !attachment.has_shared_position
-                && self.waits.fence(attachment.session).is_some_and(|fence| fence.blocks_delivery);
+            let fence = self.waits.fence(attachment.session);
+            let awaits_position =
+                !attachment.has_shared_position && fence.is_some_and(|fence| fence.blocks_delivery);
             let has_stated_position = attachment.has_told();
             if is_slow || awaits_position && !has_stated_position {
                 attachment.waiting = true;
@@ -52,6 +53,9 @@ impl Core {
             attachment.read(topic, budget, awaits_position, batch);
             attachment.waiting = !batch.more;
             let session = attachment.session;
+            // After a handover, the last owner's journal says which outcomes the client has.
+            let awaits_journal = fence.is_some_and(|fence| fence.handed_over_by().is_some());
+            let has_outcomes = !attachment.outcomes.has_all && !awaits_position && !awaits_journal;
             let skipped = attachment.skip();
             let delivered_ids = batch.entries.iter().map(|entry| entry.id());
             let mark = (key.number(), attachment.last_mark().get());
@@ -63,6 +67,9 @@ impl Core {
                 self.flight_recorder.record(session, SessionEvent::Gap(Box::new(gap.clone())));
                 let event = || NodeEvent::Gap { session, topic: gap.topic.clone() };
                 self.replica.topics_mut().ledger.events.tell(event);
+            }
+            if has_outcomes {
+                self.read_outcomes(key, batch);
             }
             batch.hurry = self.take_confirmation_request(key, batch);
             if !skipped.is_empty() {
@@ -261,11 +268,13 @@ impl Core {
     }
 
     /// Advances a session's acknowledged positions, and updates watches and progress reports for each that has moved.
+    /// Frees the outcomes that its client has confirmed with them.
     pub(super) fn handle_acknowledged(
         &mut self,
         session: SessionId,
         positions: Vec<(TopicKey, Position)>,
     ) {
+        self.release_confirmed_outcomes(session);
         for (topic, position) in positions {
             // A position from another node may cover a first message that is still on its way here.
             let is_unused =

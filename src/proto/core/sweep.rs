@@ -143,7 +143,7 @@ impl Core {
         } else if messages_before > 0 {
             self.disk.record_time(self.disk.uptime.idle_pause(now), &self.calendar, now);
         }
-        if !is_trimming_done {
+        if !is_trimming_done || !self.try_finish_converting_outcomes(now) {
             self.sweeps.set(Some(now));
             return self.handle_changes(now);
         }
@@ -304,6 +304,7 @@ impl Core {
         self.watch_strangers(now);
         self.announce_needs();
         self.announce_unawaited_topics();
+        self.announce_confirmed_outcomes(now);
         self.wake_throttled_clients(now);
         if self.orphans.due().is_none() {
             self.adopt_orphans(now);

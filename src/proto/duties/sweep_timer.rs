@@ -20,7 +20,7 @@ pub(crate) const PAUSE: Duration = Duration::from_millis(1);
 const REPEAT_EVERY: Duration = Duration::from_secs(1);
 
 /// From this many topics with messages on, those with few take turns. Most of them only wait for late confirmations.
-const TURNS_FROM_TOPICS: usize = 256;
+const TURNS_FROM_TOPICS: usize = 16;
 const FEW_MESSAGES: Range<usize> = 1..64;
 const TURNS: usize = 4;
 

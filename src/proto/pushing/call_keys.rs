@@ -59,7 +59,7 @@ impl CallKeys {
     pub(super) fn latest_names(&self, count: usize) -> impl Iterator<Item = Arc<str>> {
         self.0.iter().rev().take(count).flat_map(move |span| {
             let numbers = span.numbers().rev().take(count);
-            numbers.map(|number| PushKey::question_name(span.run_id, number))
+            numbers.map(|number| PushKey::question(span.run_id, number).to_name())
         })
     }
 

@@ -82,7 +82,7 @@ impl HandledKeys {
             PushKey::Counted { epoch: run_id, number } => {
                 self.add_range(run_id, number..number.saturating_add(1))
             }
-            PushKey::Named(name) => self.add_name(name),
+            named => self.add_name(named.to_name()),
         }
     }
 
@@ -130,9 +130,9 @@ impl HandledKeys {
             PushKey::Counted { epoch: run_id, number } => {
                 self.runs.iter().any(|(run, numbers)| run == run_id && numbers.contains(number))
             }
-            PushKey::Named(name) => {
-                self.named.contains(name)
-                    || CallKey::of(key).is_some_and(|call| self.calls.has(call))
+            named => {
+                CallKey::of(key).is_some_and(|call| self.calls.has(call))
+                    || self.named.contains(&named.to_name())
             }
         }
     }

@@ -40,7 +40,7 @@ use super::{
     facts::PushFacts,
     handled_keys::HandledKeys,
     outcomes::KeptAnswer,
-    queues,
+    queues::{self, PushQueue},
     repeats::{EarlierEvent, EarlierEvents, EventKind},
     runner::{PossibleRunners, Runner, Running},
 };
@@ -98,6 +98,8 @@ pub struct OpenPush {
     pub(crate) possible_runners: PossibleRunners,
     /// When this node learned of it, unless a snapshot has brought it.
     pub(crate) arrived_at: Option<Instant>,
+    /// Its queue, once this node has had to know it.
+    pub(crate) queue: Option<PushQueue>,
 }
 
 impl OpenPush {
@@ -113,6 +115,7 @@ impl OpenPush {
             runner: None,
             possible_runners: PossibleRunners::new(id.origin),
             arrived_at: None,
+            queue: None,
         }
     }
 
@@ -365,6 +368,7 @@ impl Inbox {
         named.splice(at..at, latest.into_iter().rev().map(|name| (now.and_then(age), name)));
         InboxMemory {
             runs: self.runs.clone(),
+            outcomes: Vec::new(),
             ages: named.iter().filter_map(|&(age, _)| Some(age?.as_secs() as u16)).collect(),
             named: named.into_iter().map(|(_, name)| name).collect(),
             calls: Some(calls).filter(|calls| calls.may_have_forgotten || !calls.keys.is_empty()),
@@ -439,7 +443,7 @@ impl Inbox {
             PushKey::Counted { epoch: run_id, number } => {
                 self.run(*run_id).is_some_and(|run| run.has(*number))
             }
-            PushKey::Named(name) => self.named.has(name, now),
+            named => self.named.has(&named.to_name(), now),
         }
     }
 
@@ -447,7 +451,7 @@ impl Inbox {
         self.runs.iter().rfind(|(id, _)| *id == run_id).map(|(_, run)| run)
     }
 
-    fn find_mut(&mut self, key: &PushKey) -> Option<&mut OpenPush> {
+    pub(in crate::proto) fn find_mut(&mut self, key: &PushKey) -> Option<&mut OpenPush> {
         self.open.iter_mut().find(|push| push.key == *key)
     }
 
@@ -471,7 +475,7 @@ impl Inbox {
         }
         match key {
             PushKey::Counted { epoch: run_id, number } => self.use_run(*run_id).insert(*number),
-            PushKey::Named(name) => self.named.push(Arc::clone(name), now),
+            named => self.named.push(named.to_name(), now),
         }
         true
     }
@@ -551,6 +555,9 @@ pub struct InboxMemory {
     /// Frames have this behind the answers. Released versions send only the names of calls.
     #[serde(skip)]
     pub(in crate::proto) calls: Option<CallMemory>,
+    /// The unconfirmed outcomes, each with the operation that has brought it. Frames have them last.
+    #[serde(skip)]
+    pub(in crate::proto) outcomes: Vec<(MessageId, KeptAnswer)>,
 }
 
 /// The part of an [`InboxMemory`] that released versions skip.
@@ -582,7 +589,7 @@ impl InboxMemory {
             PushKey::Counted { epoch: run_id, number } => {
                 self.runs.iter().any(|(run, remote)| run == run_id && remote.has(*number))
             }
-            PushKey::Named(name) => self.named.contains(name),
+            named => self.named.contains(&named.to_name()),
         }
     }
 
@@ -593,7 +600,8 @@ impl InboxMemory {
             size_of_val(run_id) + size_of_val(run) + 2 * size_of::<u64>() * run.missing.len()
         };
         let name = |name: &Arc<str>| size_of_val(name) + name.len();
-        let answers = self.answers.iter().map(KeptAnswer::cost);
+        let outcomes = self.outcomes.iter().map(|(_, answer)| answer);
+        let answers = self.answers.iter().chain(outcomes).map(KeptAnswer::cost);
         let calls = self.calls.as_ref().map(|calls| calls.keys.cost());
         self.runs
             .iter()

@@ -1,8 +1,7 @@
 //! [`Outcomes`]: the answers to a session's keyed pushes, kept for clients that send such a push again.
 //!
-//! A handler's answer is a message to the session. The session's position moves past it, also if the client cannot use
-//! it because it has lost its connection. So each node also keeps the answer with its key when it applies that message.
-//! Snapshots carry these answers. A node of an earlier version keeps none, and skips them.
+//! The session's position moves past an answer, also if the client cannot use it because it has lost its connection. So
+//! each node also keeps the answer with its key. Snapshots carry these answers.
 
 use std::{
     collections::VecDeque,
@@ -16,7 +15,7 @@ use crate::message::Refusal;
 use crate::{
     id::{Answer, Cause, PushKey},
     message::Message,
-    proto::Threshold,
+    proto::{CallOutcome, Threshold},
 };
 
 /// How long an answer is kept: as long as the key of its push.
@@ -67,10 +66,14 @@ pub(in crate::proto) struct KeptAnswer {
 }
 
 impl KeptAnswer {
+    pub(in crate::proto) fn new(key: PushKey, outcome: CallOutcome) -> Self {
+        Self { key, kind: outcome.kind, message: outcome.message }
+    }
+
     /// Returns the message as an answer to keep, if its cause says that it answers a push which the client may send
     /// again.
     pub(in crate::proto) fn of(cause: &Cause, message: &Message) -> Option<Self> {
-        let kind = cause.as_answer().filter(|_| cause.key.failed().is_some())?;
+        let kind = cause.as_answer().filter(|_| cause.key.is_event())?;
         Some(Self { key: cause.key.clone(), kind, message: message.clone() })
     }
 

@@ -8,7 +8,7 @@ use std::{fmt, sync::Arc};
 use crate::{
     id::{PushKey, TopicName},
     message::Message,
-    proto::membership::liveness::hash,
+    proto::{OpenPush, membership::liveness::hash},
 };
 
 /// The first bytes of an envelope: see `wire/channels.rs`. No text begins with them, because they are not UTF-8.
@@ -38,6 +38,10 @@ impl PushQueue {
 pub(crate) struct ChannelTopics(pub(crate) Arc<dyn Fn(&str) -> bool + Send + Sync>);
 
 impl ChannelTopics {
+    pub(crate) fn queue_of_open(&self, push: &OpenPush) -> PushQueue {
+        push.queue.unwrap_or_else(|| self.queue_of(&push.key, &push.message))
+    }
+
     pub(crate) fn queue_of(&self, key: &PushKey, message: &Message) -> PushQueue {
         match topic_of(message) {
             Some(topic) if self.0(topic) => PushQueue::of_channel(topic),
@@ -63,10 +67,8 @@ impl fmt::Debug for ChannelTopics {
 pub(crate) fn topic_of(message: &Message) -> Option<&str> {
     let [b't' | b'b', rest @ ..] = message.as_bytes().strip_prefix(MAGIC)? else { return None };
     // A longer name is invalid anyway, and the core searches here for each waiting push.
-    str::from_utf8(
-        &rest[..rest.iter().take(4 * TopicName::MAX_BYTES).position(|&byte| byte == b'\n')?],
-    )
-    .ok()
+    let rest = &rest[..rest.len().min(4 * TopicName::MAX_BYTES)];
+    str::from_utf8(&rest[..rest.iter().position(|&byte| byte == b'\n')?]).ok()
 }
 
 /// Returns whether a push is a client's request about its channels.

@@ -52,9 +52,10 @@ impl HandlerRun {
         Self { call, numbering: Numbering::default(), has_new_gap: false }
     }
 
-    /// Begins the next run of a call that is not stored.
+    /// Begins the call's next run on this node.
     pub(crate) fn restart(&mut self) {
-        self.numbering = Numbering::default();
+        self.numbering =
+            Numbering { total: self.numbering.total.and(Some(0)), ..Numbering::default() };
     }
 
     /// Counts a message that is never a repeat, because earlier versions give it a number.

@@ -32,6 +32,7 @@ use crate::{
         AttachmentKey, Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog,
         TopicState,
         log::{fleeting::ClientQueue, topics::Retired},
+        pushing::unconfirmed::OutcomeReader,
         sessions::connection_claim::ConnectionClaim,
         tools::preload,
     },
@@ -58,6 +59,7 @@ pub(in crate::proto) struct Attachment {
     pub(in crate::proto) evidence: ConnectionClaim,
     /// Most clients read one topic.
     readers: SmallVec<[Reader; 1]>,
+    pub(in crate::proto) outcomes: OutcomeReader,
     /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
     next_reader_index: usize,
     /// The positions that `last_mark` confirms, while that mark is outstanding.
@@ -126,6 +128,7 @@ impl Attachment {
             session,
             evidence: claim,
             readers: SmallVec::new(),
+            outcomes: OutcomeReader::default(),
             next_reader_index: 0,
             marked: None,
             last_mark: Mark::default(),
@@ -329,6 +332,22 @@ impl Attachment {
         self.readers.iter().filter(has_more).map(|reader| reader.topic)
     }
 
+    /// Returns the session's private topic, if it has one yet, and whether that has unread messages.
+    pub(in crate::proto) fn private_topic<'a>(
+        &self,
+        topic: impl Fn(TopicKey) -> &'a TopicState,
+    ) -> Option<(&'a TopicName, bool)> {
+        let reader = self.readers.iter().find(|reader| topic(reader.topic).name.is_private())?;
+        let private = topic(reader.topic);
+        Some((&private.name, private.log.read(reader.log.cursor).is_some()))
+    }
+
+    /// Records that the last batch has the outcome with this number.
+    pub(in crate::proto) fn note_given_outcome(&mut self, number: u64) {
+        self.outcomes.given = number + 1;
+        self.unmarked = true;
+    }
+
     /// Returns whether unread messages were lost.
     pub(in crate::proto) fn has_gap<'a>(&self, topic: impl Fn(TopicKey) -> &'a TopicState) -> bool {
         self.readers.iter().any(|reader| !reader.log.given.includes(topic(reader.topic).log.lost()))
@@ -397,6 +416,7 @@ impl Attachment {
         }
         self.last_mark = Mark::new(self.last_mark.get() + 1);
         self.marked = Some(self.sent());
+        self.outcomes.mark();
         self.marked_messages += std::mem::take(&mut self.unmarked_messages);
         (self.unmarked, self.skipped) = (false, false);
         self.topic_batch_streak.1 = 0;
@@ -507,6 +527,7 @@ impl Attachment {
         mark: Mark,
     ) -> Option<(u64, Vec<(TopicKey, Position)>)> {
         let positions = self.marked.take_if(|_| mark == self.last_mark)?;
+        self.outcomes.confirm_mark();
         Some((std::mem::take(&mut self.marked_messages), positions))
     }
 
@@ -517,6 +538,9 @@ impl Attachment {
         topic: impl Fn(TopicKey) -> &'a TopicState,
     ) -> Vec<(TopicKey, Position)> {
         let marked = self.marked.take_if(|_| confirmation.mark == self.last_mark.get());
+        if marked.is_some() {
+            self.outcomes.confirm_mark(); // An outcome waits for no listener.
+        }
         for (key, position) in marked.into_iter().flatten() {
             if let Some(reader) = self.readers.iter_mut().find(|reader| reader.topic == key) {
                 reader.owed.push(self.last_mark, position);
@@ -568,6 +592,8 @@ impl Attachment {
     /// empty if something is still unconfirmed.
     pub(in crate::proto) fn skip(&mut self) -> Vec<(TopicKey, Position)> {
         if self.marked.is_none() && !self.unmarked && std::mem::take(&mut self.skipped) {
+            self.outcomes.mark();
+            self.outcomes.confirm_mark();
             let confirmed = self.readers.iter().filter(|reader| reader.owed.is_empty());
             confirmed.map(|reader| (reader.topic, reader.log.given.clone())).collect()
         } else {

@@ -1,20 +1,23 @@
-//! Keeps the [answers to keyed pushes](crate::proto::pushing::outcomes) with their sessions.
+//! Keeps the [answers to keyed pushes](crate::proto::pushing::outcomes) and the
+//! [unconfirmed outcomes](crate::proto::pushing::unconfirmed) with their sessions.
 
 use std::time::Instant;
 
-use super::Replica;
+use super::{Change, Replica};
+use crate::{
+    id::{MessageId, PushKey, SessionId},
+    proto::{
+        CallOutcome, Entry, Position,
+        pushing::{
+            outcomes::{KEPT_FOR, KeptAnswer},
+            unconfirmed::UnconfirmedOutcomes,
+        },
+    },
+};
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 use crate::{
-    id::PushKey,
     message::{Refusal, refusal::code},
     proto::PushOutcome,
-};
-use crate::{
-    id::SessionId,
-    proto::{
-        Entry,
-        pushing::outcomes::{KEPT_FOR, KeptAnswer},
-    },
 };
 
 impl Replica {
@@ -42,6 +45,78 @@ impl Replica {
                 PushOutcome::Refused(Refusal::own(code::REFUSED, reason))
             }
             None => PushOutcome::Forgotten,
+        }
+    }
+
+    pub(in crate::proto) fn unconfirmed_outcomes(
+        &self,
+        session: SessionId,
+    ) -> Option<&UnconfirmedOutcomes> {
+        self.sessions.get(&session).map(|known| &known.unconfirmed)
+    }
+
+    /// Returns whether a push is open in a session of this node that can keep its outcome.
+    pub(in crate::proto) fn has_room_for_outcome(
+        &self,
+        session: SessionId,
+        key: &PushKey,
+        outcome: &CallOutcome,
+    ) -> bool {
+        self.sessions.get(&session).is_some_and(|known| {
+            known.session.claim.node == self.origins.own()
+                && known.unconfirmed.has_room_for(outcome)
+                && known.inbox.open().any(|push| push.key == *key)
+        })
+    }
+
+    /// See [`UnconfirmedOutcomes::remove_before`].
+    pub(in crate::proto) fn remove_outcomes_before(
+        &mut self,
+        session: SessionId,
+        number: u64,
+    ) -> (Position, usize) {
+        let known = self.known_mut(session);
+        known.map(|known| known.unconfirmed.remove_before(number)).unwrap_or_default()
+    }
+
+    /// Keeps the outcome that operation `id` has brought.
+    pub(super) fn keep_outcome(
+        &mut self,
+        session: SessionId,
+        id: MessageId,
+        answer: KeptAnswer,
+        now: Instant,
+    ) {
+        if answer.key.is_event() {
+            self.keep_answer(session, answer.clone(), now);
+        }
+        if let Some(known) = self.known_mut(session) {
+            known.unconfirmed.keep(id, answer);
+            self.changes.push_back(Change::Outcome(session));
+        }
+    }
+
+    /// Keeps those outcomes of a snapshot whose operations are new here.
+    pub(super) fn merge_outcomes(
+        &mut self,
+        session: SessionId,
+        mut outcomes: Vec<(MessageId, KeptAnswer)>,
+    ) {
+        outcomes.retain(|(id, _)| !self.known.covers(*id));
+        for (id, answer) in outcomes {
+            let Some(known) = self.known_mut(session) else { return };
+            known.unconfirmed.keep(id, answer);
+            self.changes.push_back(Change::Outcome(session));
+        }
+    }
+
+    pub(super) fn apply_confirmed_outcomes(&mut self, sessions: &[(SessionId, Position)]) {
+        for (session, confirmed) in sessions {
+            if self.unconfirmed_outcomes(*session).is_some_and(|outcomes| !outcomes.is_empty())
+                && let Some(known) = self.known_mut(*session)
+            {
+                known.unconfirmed.remove_covered(confirmed);
+            }
         }
     }
 

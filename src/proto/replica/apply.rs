@@ -12,7 +12,8 @@ use crate::{
     proto::{
         Attribute, Attributes, CloseReason, Closed, Closure, Membership, Op, OpenPush, Position,
         Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, Threshold,
-        TopicKey, Topics, duties::reader_record::ReaderRecord, replication::records::RECHECK,
+        TopicKey, Topics, duties::reader_record::ReaderRecord, pushing::outcomes::KeptAnswer,
+        replication::records::RECHECK,
     },
 };
 
@@ -78,6 +79,11 @@ impl Replica {
                 self.apply_push(session, push, now);
             }
             Op::Handled { session, key } => self.apply_handled(session, &key, id, now),
+            Op::HandledWith { session, key, outcome } => {
+                self.apply_handled(session, &key, id, now);
+                self.keep_outcome(session, id, KeptAnswer::new(key, outcome), now);
+            }
+            Op::OutcomesConfirmed(sessions) => self.apply_confirmed_outcomes(&sessions),
             Op::RecordSet { name, number, value } => {
                 if name.starts_with(RECHECK) {
                     self.changes.push_back(Change::Rechecked { record: Arc::clone(&name) });
@@ -186,7 +192,7 @@ impl Replica {
             if Threshold::EarlyOperations.is_crossed_if(self.early_ops.len() > MAX_EARLY) {
                 self.early_ops.pop_front();
             }
-        } else if let Op::Handled { key, .. } = op {
+        } else if let Op::Handled { key, .. } | Op::HandledWith { key, .. } = op {
             self.note_handled_later(session, key);
         }
     }

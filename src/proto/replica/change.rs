@@ -72,6 +72,8 @@ pub enum Change {
     },
     /// A topic has a new message to read.
     Grew(TopicKey),
+    /// A session has got the outcome of a call.
+    Outcome(SessionId),
     /// A session joined a topic or left it.
     MembershipChanged {
         /// The session.

@@ -329,6 +329,7 @@ impl Replica {
             for answer in std::mem::take(&mut memory.answers) {
                 self.keep_answer(session, answer, now);
             }
+            self.merge_outcomes(session, std::mem::take(&mut memory.outcomes));
             self.note_handled_within(session, &restoring.view, &open);
             self.merge_pushes(session, memory, open, &restoring.view, now);
         }

@@ -6,15 +6,28 @@ use std::time::Instant;
 
 use super::Replica;
 use crate::{
-    id::NodeId,
+    id::{MessageId, NodeId},
     proto::{
         Op, Position,
+        pushing::outcomes::KeptAnswer,
         replication::{doubts::Doubt, records::Marker},
         wire::{Encoded, Frame, SnapshotPart},
     },
 };
 
 impl Replica {
+    /// Sets an operation aside if it is in doubt, and returns what to apply in its place. Only the record that a push is
+    /// handled is in doubt, so its client gets the outcome.
+    pub(in crate::proto) fn suspend(&mut self, id: MessageId, op: Op, now: Instant) -> Op {
+        match op {
+            Op::HandledWith { session, key, outcome } if self.doubts.has(id.origin) => {
+                self.keep_outcome(session, id, KeptAnswer::new(key.clone(), outcome), now);
+                self.doubts.suspend(id, Op::Handled { session, key })
+            }
+            op => self.doubts.suspend(id, op),
+        }
+    }
+
     /// Ends the doubt about the journal of `node`, and applies the operations that were set aside.
     pub(in crate::proto) fn end_doubt(&mut self, node: NodeId, now: Instant) {
         let doubt = self.doubts.end(node);

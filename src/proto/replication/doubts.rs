@@ -55,6 +55,10 @@ impl Doubts {
         }
     }
 
+    pub(in crate::proto) fn has(&self, node: NodeId) -> bool {
+        self.0.contains_key(&node)
+    }
+
     /// Returns each doubted node, and the operations that this node has given up on.
     pub(in crate::proto) fn missing(&self) -> impl Iterator<Item = (NodeId, &Position)> {
         self.0.iter().map(|(&node, doubt)| (node, &doubt.missing))

@@ -158,6 +158,8 @@ impl Snapshot {
         let mut memory = known.inbox.memory(self.made_at);
         if !memory.is_empty() {
             memory.answers = known.outcomes.iter().cloned().collect();
+            let unconfirmed = known.unconfirmed.iter();
+            memory.outcomes = unconfirmed.map(|kept| (kept.id, kept.answer.clone())).collect();
             self.next.push_back(SnapshotPart::Inbox { session, memory });
         }
         let open = known.inbox.open().cloned();

@@ -10,8 +10,9 @@ use crate::{
     id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        Choice, Dismissal, Dismissed, Fleeting, Op, OpenPush, Position, Post, Posted, PushFacts,
-        Recipients, Released, SessionState, Tick, Time, progress::Report,
+        Choice, Dismissal, Dismissed, Fleeting, InboxMemory, Op, OpenPush, Position, Post, Posted,
+        PushFacts, Recipients, Released, SessionState, Tick, Time, progress::Report,
+        pushing::outcomes::KeptAnswer,
     },
 };
 
@@ -143,20 +144,16 @@ impl Encoded {
             Op::AttributeSet { session, name, number, value } => {
                 head(kind::ATTRIBUTE_SET).array(&(session, name, number, value)).end()
             }
-            Op::Dismissed(Dismissal { whom, close }) => {
-                let (session, principal, topic) = match whom {
-                    Dismissed::Session(session) => (Some(session), None, None),
-                    Dismissed::Person { principal, topic } => {
-                        (None, Some(principal), topic.as_ref())
-                    }
-                };
-                let fields = (session, principal, topic, close.code.get(), &close.reason);
-                head(kind::DISMISSED).array(&fields).end()
-            }
+            Op::Dismissed(dismissal) => head(kind::DISMISSED).dismissal(dismissal),
             Op::Follows { after } => head(kind::FOLLOWS).array(&(after,)).end(),
             Op::Handled { session, key } => {
                 head(kind::HANDLED).fields(2).push_key(*session, key).end()
             }
+            Op::HandledWith { session, key, outcome } => {
+                let head = head(kind::HANDLED).fields(2).push_key(*session, key);
+                head.fields(1).number(outcome.kind.index().into()).content(&outcome.message)
+            }
+            Op::OutcomesConfirmed(sessions) => head(kind::OUTCOMES_CONFIRMED).array(sessions).end(),
             Op::Departed { session, topic, left } => {
                 head(kind::DEPARTED).array(&(session, topic, left)).end()
             }
@@ -344,13 +341,13 @@ const SHORT_BYTES: usize = 78;
 const BUFFER_BYTES: usize = 256;
 
 /// MessagePack for an array. Its length, below 16, is added.
-const ARRAY: u8 = 0x90;
+pub(super) const ARRAY: u8 = 0x90;
 
 /// The same for a text of fewer than 32 bytes.
-const TEXT: u8 = 0xa0;
+pub(super) const TEXT: u8 = 0xa0;
 
 /// Begins bytes in MessagePack, if their length follows in one byte.
-const BYTES: u8 = 0xc4;
+pub(super) const BYTES: u8 = 0xc4;
 
 thread_local! {
     /// The buffer of the last head, for the next one.
@@ -388,6 +385,14 @@ impl Deref for HeadBytes {
 pub(super) struct Head(pub(super) Vec<u8>);
 
 impl Head {
+    fn dismissal(self, Dismissal { whom, close }: &Dismissal) -> Encoded {
+        let (session, principal, topic) = match whom {
+            Dismissed::Session(session) => (Some(session), None, None),
+            Dismissed::Person { principal, topic } => (None, Some(principal), topic.as_ref()),
+        };
+        self.array(&(session, principal, topic, close.code.get(), &close.reason)).end()
+    }
+
     /// Ends the frame of a close with the pushes that it has covered.
     fn covered_pushes(self, knew: &Position, handled: &crate::proto::HandledKeys) -> Encoded {
         let head = self.array(&(knew, handled.for_released_versions()));
@@ -398,23 +403,37 @@ impl Head {
         }
     }
 
-    /// Ends the frame of an inbox with the ages of its names, its kept answers and its calls, which earlier versions skip.
-    fn ages_and_answers(self, memory: &crate::proto::InboxMemory) -> Encoded {
-        let (ages, answers) = (&memory.ages, &memory.answers);
-        if answers.is_empty() && memory.calls.is_none() {
+    /// Ends the frame of an inbox with the ages of its names, its kept answers, its calls and its unconfirmed outcomes.
+    /// Earlier versions skip these.
+    fn ages_and_answers(self, memory: &InboxMemory) -> Encoded {
+        let InboxMemory { ages, answers, calls, outcomes, .. } = memory;
+        if answers.is_empty() && calls.is_none() && outcomes.is_empty() {
             return if ages.is_empty() { self.end() } else { self.array(ages).end() };
         }
-        let mut list = Vec::new();
         let mut payload = Vec::new();
+        let mut head = self.array(ages).answers(answers.iter(), &mut payload);
+        if !outcomes.is_empty() {
+            let ids: Vec<_> = outcomes.iter().map(|(id, _)| id).collect();
+            let answers = outcomes.iter().map(|(_, answer)| answer);
+            head = head.array(calls).answers(answers, &mut payload).array(&ids);
+        } else if let Some(calls) = calls {
+            head = head.array(calls);
+        }
+        head.payload(payload.into())
+    }
+
+    /// Appends a list of answers, and adds their messages to `payload`.
+    fn answers<'a>(
+        self,
+        answers: impl Iterator<Item = &'a KeptAnswer>,
+        payload: &mut Vec<u8>,
+    ) -> Self {
+        let mut list = Vec::new();
         for kept in answers {
             list.push((&kept.key, kept.kind.index(), kept.message.is_text(), kept.message.len()));
             payload.extend_from_slice(kept.message.as_bytes());
         }
-        let mut head = self.array(ages).array(&list);
-        if let Some(calls) = &memory.calls {
-            head = head.array(calls);
-        }
-        head.payload(payload.into())
+        self.array(&list)
     }
 
     /// Begins a frame of this kind in the thread's reused buffer. The four bytes of its length are filled in at the

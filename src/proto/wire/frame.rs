@@ -3,22 +3,22 @@
 //! `header.read` takes the header's next MessagePack array. `read_optional` takes one that earlier versions do not
 //! send.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, iter::zip, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
 use serde::Deserialize;
 
 use super::{
     ClaimAnswer, ClaimQuery, Encoded, Header, Hello, PREFIX_BYTES, SnapshotPart, WireError, flag,
-    kind,
+    frequent, kind,
 };
 use crate::{
     id::{Answer, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
     proto::{
-        Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, HandledKeys, InboxMemory,
-        Mark, Op, OpenPush, PartialConfirmation, Position, Post, Posted, PushFacts, Released, Tick,
-        Time,
+        CallOutcome, Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, HandledKeys,
+        InboxMemory, Mark, Op, OpenPush, PartialConfirmation, Position, Post, Posted, PushFacts,
+        Released, Tick, Time,
         progress::Report,
         pushing::outcomes::KeptAnswer,
         pushing::repeats::{EarlierEvent, EarlierEvents, EventKind},
@@ -134,17 +134,18 @@ impl Frame {
             .checked_add(prefix.get_u32() as usize)
             .filter(|&start| start <= bytes.len() && length == bytes.len() - 4)
             .ok_or(WireError::Malformed)?;
-        let mut header = Header::new(&bytes[PREFIX_BYTES..payload_start]);
+        let header = &bytes[PREFIX_BYTES..payload_start];
         let payload = bytes.slice(payload_start..);
         let is_text = flags & flag::TEXT != 0;
-        if flags & flag::OPERATION != 0 {
-            let (origin, seq) = header.read()?;
-            let encoded = Encoded::from_bytes(bytes, payload.len());
-            let op = read_op(kind, &mut header, payload, is_text)?;
-            Ok(Self::Operation { id: MessageId::new(origin, seq), op, encoded })
-        } else {
-            Self::read_non_operation(kind, &mut header, payload, is_text)
+        if flags & flag::OPERATION == 0 {
+            return Self::read_non_operation(kind, &mut Header::new(header), payload, is_text);
         }
+        let encoded = Encoded::from_bytes(bytes, payload.len());
+        let (id, op) = match frequent::read_op(kind, header, &payload, is_text) {
+            Some(read) => read,
+            None => read_any_op(kind, Header::new(header), payload, is_text)?,
+        };
+        Ok(Self::Operation { id, op, encoded })
     }
 
     /// Decodes a frame that is not an operation of a journal. An unknown kind becomes [`Frame::Unknown`].
@@ -219,6 +220,17 @@ impl Frame {
     }
 }
 
+/// Decodes an operation of a journal, and its id.
+pub(super) fn read_any_op(
+    kind: u8,
+    mut header: Header<'_>,
+    payload: Bytes,
+    is_text: bool,
+) -> Result<(MessageId, Op), WireError> {
+    let (origin, seq) = header.read()?;
+    Ok((MessageId::new(origin, seq), read_op(kind, &mut header, payload, is_text)?))
+}
+
 /// Decodes an operation of a journal, after its id. An unknown kind becomes [`Op::Unknown`].
 fn read_op(
     kind: u8,
@@ -238,10 +250,8 @@ fn read_op(
         }
         kind::DISMISSED => read_dismissal(header)?,
         kind::FOLLOWS => Op::Follows { after: header.read::<(_,)>()?.0 },
-        kind::HANDLED => {
-            let (session, key) = header.read()?;
-            Op::Handled { session, key }
-        }
+        kind::HANDLED => read_handled(header, payload, is_text)?,
+        kind::OUTCOMES_CONFIRMED => Op::OutcomesConfirmed(header.read()?),
         kind::DEPARTED => {
             let (session, topic, left) = header.read()?;
             Op::Departed { session, topic, left }
@@ -284,6 +294,16 @@ fn read_op(
         kind::SESSION_READY => Op::SessionReady { session: header.read::<(_,)>()?.0 },
         _ => Op::Unknown,
     })
+}
+
+/// Decodes the record of a handled push, which may have its outcome.
+fn read_handled(header: &mut Header<'_>, payload: Bytes, is_text: bool) -> Result<Op, WireError> {
+    let (session, key) = header.read()?;
+    let Some(kind) = header.read_optional().and_then(|(index,)| Answer::of_index(index)) else {
+        return Ok(Op::Handled { session, key });
+    };
+    let outcome = CallOutcome { kind, message: read_message(payload, is_text)? };
+    Ok(Op::HandledWith { session, key, outcome })
 }
 
 /// Decodes a published message. Earlier versions send neither its time nor its age.
@@ -361,13 +381,7 @@ fn read_part(
             SnapshotPart::Closure { topic, closure }
         }
         kind::SNAPSHOT_END => SnapshotPart::End { view: header.read::<(_,)>()?.0 },
-        kind::SNAPSHOT_INBOX => {
-            let (session, mut memory): (_, InboxMemory) = header.read()?;
-            memory.ages = header.read_optional().unwrap_or_default();
-            memory.answers = read_answers(header, payload)?;
-            memory.calls = header.read_optional();
-            SnapshotPart::Inbox { session, memory }
-        }
+        kind::SNAPSHOT_INBOX => read_inbox(header, payload)?,
         kind::SNAPSHOT_PUSH => {
             let (session, key, id, effects) = header.read()?;
             let (message, facts) = read_pushed(header, payload, is_text)?;
@@ -377,6 +391,18 @@ fn read_part(
         }
         _ => read_message_part(header, payload, is_text)?,
     })
+}
+
+/// Decodes the part of a snapshot that says which pushes of a session were accepted, and what has become of them.
+fn read_inbox(header: &mut Header<'_>, mut payload: Bytes) -> Result<SnapshotPart, WireError> {
+    let (session, mut memory): (_, InboxMemory) = header.read()?;
+    memory.ages = header.read_optional().unwrap_or_default();
+    memory.answers = read_answers(header, &mut payload)?.into_iter().flatten().collect();
+    memory.calls = header.read_optional().flatten();
+    let outcomes = read_answers(header, &mut payload)?;
+    let ids: Vec<MessageId> = header.read_optional().unwrap_or_default();
+    memory.outcomes = zip(ids, outcomes).filter_map(|(id, answer)| Some((id, answer?))).collect();
+    Ok(SnapshotPart::Inbox { session, memory })
 }
 
 /// Decodes the part of a snapshot that holds one message of a topic's log.
@@ -415,8 +441,11 @@ fn read_pushes(
 }
 
 /// Reads the answers to a session's pushes that a snapshot carries. The header lists each one's push key, kind, text
-/// flag and length, and the payload holds their messages, one after another. An answer of an unknown kind is skipped.
-fn read_answers(header: &mut Header<'_>, mut payload: Bytes) -> Result<Vec<KeptAnswer>, WireError> {
+/// flag and length, and the payload holds their messages, one after another. An answer of an unknown kind is `None`.
+fn read_answers(
+    header: &mut Header<'_>,
+    payload: &mut Bytes,
+) -> Result<Vec<Option<KeptAnswer>>, WireError> {
     let list: Vec<(PushKey, u32, bool, usize)> = header.read_optional().unwrap_or_default();
     let mut answers = Vec::new();
     for (key, index, is_text, len) in list {
@@ -424,7 +453,7 @@ fn read_answers(header: &mut Header<'_>, mut payload: Bytes) -> Result<Vec<KeptA
             return Err(WireError::Malformed);
         }
         let message = read_message(payload.split_to(len), is_text)?;
-        answers.extend(Answer::of_index(index).map(|kind| KeptAnswer { key, kind, message }));
+        answers.push(Answer::of_index(index).map(|kind| KeptAnswer { key, kind, message }));
     }
     Ok(answers)
 }
@@ -484,7 +513,7 @@ fn read_message_and_array<'a, T: Deserialize<'a>>(
     })
 }
 
-fn read_message(payload: Bytes, is_text: bool) -> Result<Message, WireError> {
+pub(super) fn read_message(payload: Bytes, is_text: bool) -> Result<Message, WireError> {
     if is_text {
         Message::from_utf8(payload).map_err(|_| WireError::Malformed)
     } else {

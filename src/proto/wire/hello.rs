@@ -93,7 +93,8 @@ impl Hello {
         proof: Proof,
     ) -> Self {
         let cluster = cluster.to_owned();
-        Self { protocol: ProtocolRange::OURS, cluster, node, addr, have, proof, revision: 1 }
+        let revision = super::revision::OURS;
+        Self { protocol: ProtocolRange::OURS, cluster, node, addr, have, proof, revision }
     }
 
     /// Returns the same hello with these protocol versions.

@@ -91,11 +91,11 @@
 //! of their publication in milliseconds, and are copies only if that differs by less than 595 s. An answer with an
 //! `error` has `"temporary": true` if asking again may help, and the `code` and `data` of its refusal.
 
+mod binary;
 mod object;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use thiserror::Error;
@@ -279,6 +279,13 @@ impl FromClient {
     /// earlier sessions in which it was sent. A confirmation has the number of a mark in `confirm`, or else 0 there and
     /// the id of the last consumed message in `had`.
     pub(crate) fn decode(text: &str) -> Result<Self, InvalidFrame> {
+        if let Some((key, message)) = binary::read_call(text) {
+            return Ok(Self::Push { key, message, was: Vec::new() });
+        }
+        Self::decode_any(text)
+    }
+
+    fn decode_any(text: &str) -> Result<Self, InvalidFrame> {
         /// Within an `Option`, a `Cow` would always be a copy.
         #[derive(Deserialize)]
         struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
@@ -304,11 +311,7 @@ impl FromClient {
             serde_json::from_str(text)?;
         let (key, message) = match (id, message, binary, confirm) {
             (Some(key), Some(message), None, None) => (key, Message::text(text_of(message))),
-            (Some(key), None, Some(Text(binary)), None) => {
-                let mut bytes = Vec::new();
-                STANDARD.decode_vec(&*binary, &mut bytes)?;
-                (key, Message::binary(bytes))
-            }
+            (Some(key), None, Some(Text(text)), None) => (key, binary::decode(text.as_bytes())?),
             (None, None, None, Some(0)) if had.is_some() => return Ok(Self::Had(parse(had)?)),
             (None, None, None, Some(0)) if except.is_some() => {
                 let partial = PartialConfirmation { mark, except: required(except)?, reading };
@@ -335,10 +338,10 @@ impl FromClient {
             Self::Push { key, message, was } => {
                 let ids: Vec<_> = was.iter().map(ToString::to_string).collect();
                 let was = (!ids.is_empty()).then(|| ids.join(" "));
-                out.text("id", key.text()).body(message).optional("was", &was)
+                out.key("id", key).body(message).optional("was", &was)
             }
             Self::Fleeting { key, message } => {
-                out.text("id", key.text()).body(message).field("fleeting", true)
+                out.key("id", key).body(message).field("fleeting", true)
             }
             Self::Had(id) => out.field("confirm", 0).plain("had", id.digits()),
             Self::Confirm(number) => out.field("confirm", number),
@@ -348,7 +351,7 @@ impl FromClient {
                 .field("except", except)
                 .optional("reading", &(!reading.is_empty()).then_some(reading)),
         };
-        out.end(str::to_owned)
+        out.end(to_text)
     }
 }
 
@@ -427,11 +430,11 @@ impl FromNode {
 
     /// Returns the frame as JSON text.
     pub(crate) fn encode(&self) -> String {
-        self.with_text(str::to_owned)
+        self.with_json(to_text)
     }
 
-    /// Encodes the frame as JSON in a reused buffer, and passes the text to `read`.
-    pub(crate) fn with_text<T>(&self, read: impl FnOnce(&str) -> T) -> T {
+    /// Encodes the frame as JSON in a reused buffer, and passes that to `read`.
+    pub(crate) fn with_json<T>(&self, read: impl FnOnce(&[u8]) -> T) -> T {
         let mut out = Object::new();
         match self {
             Self::Hello {
@@ -472,7 +475,7 @@ impl FromNode {
                 out.plain("id", id.digits()).text("topic", topic.as_str()).cause(cause.as_ref());
                 out.body(message).optional("ask", ask).order(*order, *is_value)
             }
-            Self::Answer { to, at, said } => out.text("answer", to.text()).outcome(said, *at),
+            Self::Answer { to, at, said } => out.key("answer", to).outcome(said, *at),
             Self::Fleeting { topic, message, sender } => {
                 out.field("fleeting", topic).body(message).optional("sender", sender)
             }
@@ -489,7 +492,7 @@ impl FromNode {
                 out.field("presence", topic).field("error", error)
             }
             Self::Acknowledged { key, level, nodes, had } => out
-                .text("ack", key.text())
+                .key("ack", key)
                 .field("level", level)
                 .field("nodes", nodes)
                 .optional("had", &had.then_some(true)),
@@ -577,10 +580,14 @@ fn message_of(
 ) -> Result<Option<Message>, InvalidFrame> {
     match (text, binary) {
         (Some(text), None) => Ok(Some(Message::text(text))),
-        (None, Some(binary)) => Ok(Some(Message::binary(STANDARD.decode(binary)?))),
+        (None, Some(text)) => Ok(Some(binary::decode(text.as_bytes())?)),
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(InvalidFrame::Incomplete),
     }
+}
+
+fn to_text(json: &[u8]) -> String {
+    String::from_utf8_lossy(json).into_owned()
 }
 
 fn required<T>(field: Option<T>) -> Result<T, InvalidFrame> {

@@ -11,7 +11,7 @@ use http::{HeaderValue, Method, Response, Version, request::Parts};
 
 use super::{Answer, Server};
 use crate::{
-    hub::{AccessPermit, Denial, Incident, MissedEnd, connection::Transport},
+    hub::{AccessPermit, Incident, MissedEnd, Validity, connection::Transport},
     id::{SessionId, TopicName},
     proto::{Core, Parting, Position},
     server::{
@@ -167,7 +167,10 @@ impl Server {
         }
         let answer = answer.await;
         // tower-sessions saves nothing after a server error.
-        if requester.is_stale(&self.hub) { Err(Denial::of_stale_request().into()) } else { answer }
+        match permit.validity(&self.hub) {
+            Validity::NeedsNewRequest(denial) => Err(denial.into()),
+            Validity::Valid | Validity::AskGuardsAgain => answer,
+        }
     }
 
     /// Answers a poll whose session the application has ended since the client's last poll, perhaps on another node.

@@ -8,7 +8,7 @@ use http_body::Body as HttpBody;
 
 use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
-    hub::{AccessPermit, Call, Denial, Intent, Requester, shared_state::LoadRequest},
+    hub::{AccessPermit, Call, Denial, Intent, Requester, Validity, shared_state::LoadRequest},
     id::{SessionId, TopicName},
     proto::wire::MAX_MESSAGE_BYTES,
     server::{
@@ -98,8 +98,6 @@ impl Server {
         load_request: LoadRequest,
     ) -> Answer {
         let permit = self.admit_request(negotiation, requester, path, Intent::Read).await?;
-        let removals = || permit.principal().map(|user| self.hub.removals_of(user));
-        let removals_before = removals();
         // Without its session, the client may be another user than it believes.
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
@@ -107,11 +105,12 @@ impl Server {
         let response =
             history::state::answer(&self.hub, session, path, &reader, load_request).await?;
         // The state may contain what was written after the user's removal.
-        if removals() != removals_before {
-            if requester.is_rechecked(&self.hub) {
-                return Err(Denial::of_recheck().into());
-            }
+        let validity = permit.validity(&self.hub);
+        if !validity.is_valid() {
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
+            if let Validity::NeedsNewRequest(denial) = validity {
+                return Err(denial.into());
+            }
             self.admit_reader(Some(session), &permit, name).await?;
         }
         Ok(response)

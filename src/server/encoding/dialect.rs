@@ -8,7 +8,7 @@
 //! The *envelope* is the transport's wrapping: a WebSocket frame, an event or a chunk. The *framing* says whether a
 //! text has its length before it.
 
-use std::{collections::BTreeMap, io::Write, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use base64::{
     Engine as _,
@@ -340,7 +340,10 @@ impl Dialect {
     }
 
     fn frame(&self, said: &FromNode) -> Bytes {
-        said.with_text(|text| self.envelope.wrap(self.framing, text))
+        said.with_json(|json| match (self.envelope, self.framing) {
+            (Envelope::Frame, Framing::Bare) => frame::json(json),
+            _ => self.envelope.wrap(self.framing, str::from_utf8(json).expect("JSON is UTF-8")),
+        })
     }
 }
 
@@ -388,7 +391,8 @@ pub(in crate::server) fn name_of(cause: &Cause, topic: &TopicName) -> String {
     } else {
         let session = Uuid::from_u128(cause.session.to_bits()).hyphenated();
         text.extend_from_slice(session.encode_lower(&mut Uuid::encode_buffer()).as_bytes());
-        write!(text, " {}", cause.index).expect("writing to memory does not fail");
+        text.push(b' ');
+        serde_json::to_writer(&mut text, &cause.index).expect("writing to memory does not fail");
     }
     text.push(b' ');
     text.extend_from_slice(cause.key.text().as_ref());

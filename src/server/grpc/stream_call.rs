@@ -186,7 +186,7 @@ impl StreamCall {
         let due = self.written_at + HEARTBEAT_AFTER;
         self.heartbeat.get_or_insert_with(|| ResettableTimer::new(due));
         let topic = message.topic.clone();
-        if self.subscriptions.get(&topic).is_some_and(|known| known.feed.is_rechecked()) {
+        if self.subscriptions.get(&topic).is_some_and(|known| known.feed.is_ending_for_recheck()) {
             self.phase = Phase::Outdated; // The subscription's end follows.
             return;
         }
@@ -370,7 +370,8 @@ impl StreamCall {
     /// Waits until an outdated call has nothing more to send.
     fn poll_last_answers(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.poll_requests(cx);
-        let is_answering = self.subscriptions.values().any(|known| known.feed.is_rechecked());
+        let is_answering =
+            self.subscriptions.values().any(|known| known.feed.is_ending_for_recheck());
         if self.out.is_empty() && self.requests.is_empty() && !is_answering {
             Poll::Ready(())
         } else {

@@ -117,7 +117,8 @@ export class Refusal extends Error {
   temporary?: boolean;
   /**
    * What a page can switch on: the application's own code, or `refused`, `forbidden`, `unauthorized`, `not_found`,
-   * `unknown_event`, `invalid_data`, `too_large`, `too_many_channels`, `key_reused`, `internal` or `unavailable`.
+   * `unknown_event`, `invalid_data`, `too_large`, `too_many_channels`, `key_reused`, `rate_limited`, `internal` or
+   * `unavailable`.
    */
   code?: string;
   /** What the application has added with `Refusal::with_data`. */

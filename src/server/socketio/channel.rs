@@ -175,7 +175,7 @@ impl Channel {
     /// that only with its next poll, and its posts carry no token.
     pub(super) fn has_expired(&self) -> bool {
         let left = self.user.as_ref().and_then(|user| user.time_left(clock::calendar()));
-        left.is_some_and(|left| left.is_zero()) || self.feed.is_rechecked()
+        left.is_some_and(|left| left.is_zero()) || self.feed.is_ending_for_recheck()
     }
 
     /// Returns whether the application has ended the session.

@@ -283,7 +283,11 @@ impl EngineConnection {
         };
         let permit = application.admit_to_inbox(&requester).await?.ok_or_else(anonymous)?;
         // `identify` has replaced the user of the connection's request, whose credential may have expired.
-        if self.client.is_stale(&self.endpoint.hub) { Err(Denied::Elsewhere) } else { Ok(permit) }
+        if self.client.validity(&self.endpoint.hub).is_valid() {
+            Ok(permit)
+        } else {
+            Err(Denied::Elsewhere)
+        }
     }
 
     /// Adds the session of a namespace to this connection.

@@ -18,6 +18,11 @@ pub(crate) fn text(framing: Framing, text: &str) -> Bytes {
     frame(opcode::TEXT, framing.prefix(text).as_str().as_bytes(), text.as_bytes())
 }
 
+/// Encodes a text frame without checking its text again.
+pub(crate) fn json(json: &[u8]) -> Bytes {
+    frame(opcode::TEXT, &[], json)
+}
+
 /// Encodes a text message that consists of these parts.
 #[cfg(feature = "socketio")]
 pub(crate) fn text_of(parts: &[&str]) -> Bytes {

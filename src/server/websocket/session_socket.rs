@@ -458,8 +458,7 @@ impl SessionProtocol {
     /// tells the client why. The cork holds the resulting operations back, so that they go to the peers together.
     fn push(&mut self, socket: &mut Socket<impl Io>, key: PushKey, message: Message) {
         // So the acknowledgement shares a write with what the handler publishes before it first waits.
-        let push = || self.feed.mailbox().call_after(|| self.feed.push(&key, &message));
-        match self.cork.run(self.feed.hub(), push) {
+        match self.cork.run(self.feed.hub(), || self.feed.push_and_run(&key, &message)) {
             Ok(Push::Later) => self.blocked = Some(Blocked::Push(key.into(), message.into())),
             Ok(Push::Refused(refused)) => {
                 socket.push(self.dialect.refused(key, refused.to_refusal()));

@@ -10,7 +10,7 @@ use std::{
 };
 
 use exosphere::{Close, CloseCode, Rate, sim::Cluster};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::*;
 
@@ -160,6 +160,40 @@ fn a_sign_out_during_a_sign_in_keeps_the_client_out() {
                 });
 
             assert_eq!(connected.unwrap_err().code(), Some("revoked"));
+        });
+    }
+}
+
+#[test]
+fn a_call_that_a_rate_cannot_admit_in_time_is_refused_at_once() {
+    let room = || Channel::new(anyone).on("say", say);
+    let slow_mode = App::new().channel("/room", room().rate(Rate::per_minute(1)));
+    let slow_connection = Cluster::builder(1)
+        .mount(App::new().channel("/room", room()))
+        .rate_limit("/live", Rate::new(2, 120 * SECOND).into());
+    for cluster in [Cluster::builder(1).mount(slow_mode), slow_connection] {
+        let cluster = cluster.start().unwrap();
+        cluster.run(async {
+            let ana = cluster.connect(0, "/live").await.unwrap();
+            let room = ana.subscribe("/room").await.unwrap();
+            assert_eq!(room.call("say", "one").await, Ok(3));
+
+            let by_default = timeout(SECOND, room.call::<usize>("say", "two")).await.unwrap();
+            let with_timeout = room.call_within::<usize>("say", "two", 50 * SECOND);
+            let with_timeout = timeout(SECOND, with_timeout).await.unwrap();
+
+            let mut wait = Duration::ZERO;
+            for refused in [by_default, with_timeout] {
+                let Err(exosphere::client::CallError::Refused(why)) = refused else {
+                    panic!("{refused:?}");
+                };
+                assert_eq!((why.code(), why.is_temporary()), (Some("rate_limited"), true));
+                let data: serde_json::Value = why.data().unwrap().unwrap();
+                wait = Duration::from_millis(data["retryAfterMs"].as_u64().unwrap());
+                assert!((58 * SECOND..=60 * SECOND).contains(&wait), "{wait:?}");
+            }
+            sleep(wait).await;
+            assert_eq!(room.call_within("say", "again", SECOND).await, Ok(5));
         });
     }
 }

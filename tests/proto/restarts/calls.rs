@@ -1,13 +1,15 @@
-//! Goal: every call runs, and none runs again once the whole cluster has heard that it is handled.
+//! Goal: every call runs and is answered, and none runs again once the whole cluster has heard that it is handled.
 //!
 //! Method: pages call, reload and move. A node is cut off, and its links return one by one. Nodes restart meanwhile, and
-//! several times afterwards. Then each page visits each node, and sends its last calls again.
+//! several times afterwards. Pages confirm late, and lose what is on its way when they move. Then each page visits each
+//! node, and sends its last calls again.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use exosphere::{
+    Message,
     id::{PushKey, SessionId},
-    proto::{AttachmentKey, Holder, Push},
+    proto::{AttachmentKey, CallOutcome, Holder, Push},
 };
 
 use crate::{
@@ -27,8 +29,10 @@ fn no_restart_runs_a_handled_call_again() {
         }
         let calls = site.pages.iter().flat_map(|page| &page.calls);
         let lost = calls.filter(|key| !site.handled.contains(key)).count();
-        (lost + site.repeats > 0)
-            .then(|| format!("seed {seed}: {lost} lost, {} repeated", site.repeats))
+        let unanswered: usize = site.pages.iter().map(|page| page.unanswered.len()).sum();
+        let repeats = site.repeats;
+        (lost + repeats + unanswered > 0)
+            .then(|| format!("seed {seed}: {lost} lost, {repeats} repeated, {unanswered} unanswered"))
     });
     let failures: Vec<_> = results.into_iter().flatten().collect();
     assert!(failures.is_empty(), "{} seeds fail: {failures:?}", failures.len());
@@ -53,6 +57,9 @@ struct Page {
     number: u64,
     calls: Vec<PushKey>,
     unacknowledged: Vec<PushKey>,
+    unanswered: BTreeSet<PushKey>,
+    /// The answers that its node has sent, and that it has not got yet.
+    on_their_way: Vec<PushKey>,
 }
 
 impl Site {
@@ -73,6 +80,8 @@ impl Site {
                 number: 0,
                 calls: Vec::new(),
                 unacknowledged: Vec::new(),
+                unanswered: BTreeSet::new(),
+                on_their_way: Vec::new(),
             });
         }
         let handled = BTreeSet::new();
@@ -145,6 +154,7 @@ impl Site {
             self.step();
             let is_done = |page: &Page| {
                 page.unacknowledged.is_empty()
+                    && page.unanswered.is_empty()
                     && page.calls.iter().all(|key| self.handled.contains(key))
             };
             if self.nodes.is_settled() && self.pages.iter().all(is_done) {
@@ -160,7 +170,8 @@ impl Site {
             for node in 0..3 {
                 let core = self.nodes.core(node);
                 while let Some((key, _)) = core.begin_push(page.session, now) {
-                    core.finish_push(page.session, &key, now);
+                    let outcome = CallOutcome::answer(Some(answer_to(&key)));
+                    core.conclude_push(page.session, &key, outcome, now);
                     self.repeats += usize::from(self.settled.contains(&key));
                     self.handled.insert(key);
                 }
@@ -175,23 +186,42 @@ impl Page {
         self.number += 1;
         let key = PushKey::Named(format!("ask:{:016x}.{}", self.run_id, self.number).into());
         self.calls.push(key.clone());
+        self.unanswered.insert(key.clone());
         self.unacknowledged.push(key);
     }
 
     fn move_to(&mut self, node: usize) {
         self.node = node;
         self.attachment = None;
+        self.on_their_way.clear();
     }
 
     /// Connects if necessary, and sends the calls that are not acknowledged.
     fn send(&mut self, nodes: &mut Nodes) {
         let now = nodes.now();
+        let do_answers_arrive = nodes.dice.chance(200);
         let core = nodes.core(self.node);
-        self.attachment.take_if(|key| core.session_of(*key).is_none());
+        if self.attachment.is_some_and(|key| core.session_of(key).is_none()) {
+            self.move_to(self.node);
+        }
         let attachment = *self.attachment.get_or_insert_with(|| {
             core.attach(Some(self.session), self.session, "/live", &Holder::default(), now).key
         });
-        for stored in core.read(attachment, ALL).acknowledged {
+        let batch = core.read(attachment, ALL);
+        for entry in &batch.entries {
+            let key = &entry.cause().unwrap().key;
+            assert_eq!(entry.message().as_bytes(), answer_to(key).as_bytes());
+            self.on_their_way.push(key.clone());
+        }
+        if do_answers_arrive {
+            for key in self.on_their_way.drain(..) {
+                self.unanswered.remove(&key);
+            }
+            if let Some(mark) = core.mark(attachment) {
+                core.acknowledge(attachment, mark);
+            }
+        }
+        for stored in batch.acknowledged {
             self.unacknowledged.retain(|key| *key != stored.key);
         }
         for key in &self.unacknowledged {
@@ -200,4 +230,10 @@ impl Page {
             }
         }
     }
+}
+
+/// Returns the answer to a call. Some are too large to travel with their records.
+fn answer_to(call: &PushKey) -> Message {
+    let text = call.to_string();
+    Message::text(text.repeat(if text.ends_with('7') { 100 } else { 1 }))
 }

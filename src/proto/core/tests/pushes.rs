@@ -3,6 +3,7 @@
 mod channels;
 mod fences;
 mod moves;
+mod outcomes;
 mod posts;
 
 use super::*;

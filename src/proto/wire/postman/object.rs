@@ -1,36 +1,25 @@
 //! Writes a frame as a JSON object. Names and most texts need no escapes, so they are copied as they are.
 
-use std::cell::Cell;
-
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Serialize;
 
 use super::NamedCause;
 use crate::{
-    id::{MessageId, SortKey},
-    message::{Message, Refusal},
+    id::{MessageId, PushKey, SortKey},
+    message::{Message, Refusal, scratch::Scratch},
 };
 
-/// The largest buffer that a thread keeps for its next frame.
-const MAX_REUSED_BYTES: usize = 4 << 10;
-
-thread_local! {
-    static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-}
-
 /// A JSON object with the fields that were written so far, in the order of the calls. It needs at least one.
-pub(super) struct Object(Vec<u8>);
+pub(super) struct Object(Scratch);
 
 impl Object {
     pub(super) fn new() -> Self {
-        let mut json = BUFFER.try_with(Cell::take).unwrap_or_default();
-        json.clear();
-        Self(json)
+        Self(Scratch::new())
     }
 
     pub(super) fn field(&mut self, name: &'static str, value: impl Serialize) -> &mut Self {
         self.begin(name);
-        serde_json::to_writer(&mut self.0, &value).expect("every field can be written as JSON");
+        serde_json::to_writer(&mut *self.0, &value).expect("every field can be written as JSON");
         self
     }
 
@@ -45,22 +34,15 @@ impl Object {
 
     /// Writes a field whose value is a JSON string. `text` must be UTF-8, and is escaped where necessary.
     pub(super) fn text(&mut self, name: &'static str, text: impl AsRef<[u8]>) -> &mut Self {
-        let text = text.as_ref();
-        if !needs_escapes(text) {
-            return self.plain(name, text);
-        }
-        // An event has a few quotes. Most of its pieces have none, and serde would check each byte.
+        let mut rest = text.as_ref();
         self.begin(name);
         self.0.push(b'"');
-        for piece in text.chunks(16) {
-            if needs_escapes(piece) {
-                for &byte in piece {
-                    self.escape(byte);
-                }
-            } else {
-                self.0.extend_from_slice(piece);
-            }
+        while let Some(at) = first_to_escape(rest) {
+            self.0.extend_from_slice(&rest[..at]);
+            self.escape(rest[at]);
+            rest = &rest[at + 1..];
         }
+        self.0.extend_from_slice(rest);
         self.0.push(b'"');
         self
     }
@@ -71,8 +53,7 @@ impl Object {
         match byte {
             b'"' | b'\\' => self.0.extend_from_slice(&[b'\\', byte]),
             b'\n' => self.0.extend_from_slice(b"\\n"),
-            ..b' ' => self.escape_control(byte),
-            _ => self.0.push(byte),
+            _ => self.escape_control(byte),
         }
     }
 
@@ -85,7 +66,7 @@ impl Object {
     /// Writes a text that cannot need escapes, such as digits or base64.
     #[inline]
     pub(super) fn plain(&mut self, name: &'static str, text: impl AsRef<[u8]>) -> &mut Self {
-        debug_assert!(!needs_escapes(text.as_ref()));
+        debug_assert!(first_to_escape(text.as_ref()).is_none());
         self.begin(name);
         self.0.push(b'"');
         self.0.extend_from_slice(text.as_ref());
@@ -118,6 +99,13 @@ impl Object {
         }
     }
 
+    pub(super) fn key(&mut self, name: &'static str, key: &PushKey) -> &mut Self {
+        match key {
+            PushKey::Named(text) => self.text(name, &**text),
+            numbers => self.plain(name, numbers.text()),
+        }
+    }
+
     /// Writes the fields of a message's cause, if it has one.
     pub(super) fn cause(&mut self, cause: Option<&NamedCause>) -> &mut Self {
         let Some(NamedCause { name, keyed_at }) = cause else { return self };
@@ -139,27 +127,37 @@ impl Object {
     }
 
     /// Ends the object, and lends its text to `read`.
-    pub(super) fn end<T>(self, read: impl FnOnce(&str) -> T) -> T {
+    pub(super) fn end<T>(self, read: impl FnOnce(&[u8]) -> T) -> T {
         let Self(mut json) = self;
         json.push(b'}');
-        let result = read(str::from_utf8(&json).expect("JSON is UTF-8"));
-        if json.capacity() <= MAX_REUSED_BYTES {
-            let _ = BUFFER.try_with(|buffer| buffer.set(json)); // It fails only while the thread ends.
-        }
-        result
+        read(&json)
     }
 
     #[inline(always)] // A name is a constant, which then needs no call to be copied.
     fn begin(&mut self, name: &'static str) {
-        self.0.extend_from_slice(if self.0.is_empty() { b"{\"" } else { b",\"" });
+        let start = if self.0.is_empty() { b"{\"" } else { b",\"" };
+        self.0.extend_from_slice(start);
         self.0.extend_from_slice(name.as_bytes());
         self.0.extend_from_slice(b"\":");
     }
 }
 
-fn needs_escapes(text: &[u8]) -> bool {
-    // Without an early exit, the compiler checks many bytes at once.
-    text.iter().fold(false, |any, &byte| any | (byte < b' ') | (byte == b'"') | (byte == b'\\'))
+/// Returns the place of the first quote, backslash or control character. It checks eight bytes at once, where serde
+/// would check each.
+#[inline]
+fn first_to_escape(text: &[u8]) -> Option<usize> {
+    let each = |byte| u64::from_ne_bytes([byte; 8]);
+    // This sets the highest bit of the first byte that is below `limit`, and of no earlier one.
+    let below = |word: u64, limit| word.wrapping_sub(each(limit)) & !word & each(0x80);
+    let (words, rest) = text.as_chunks();
+    for (index, word) in words.iter().map(|word| u64::from_le_bytes(*word)).enumerate() {
+        let found = below(word, b' ') | below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1);
+        if found != 0 {
+            return Some(8 * index + found.trailing_zeros() as usize / 8);
+        }
+    }
+    let at = rest.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'\\'))?;
+    Some(8 * words.len() + at)
 }
 
 #[cfg(test)]
@@ -174,7 +172,7 @@ mod tests {
                 let mut object = Object::new();
                 object.text("a", &text).optional("b", &None::<u8>).field("c", 1);
                 let expected = serde_json::json!({ "a": text, "c": 1 }).to_string();
-                assert_eq!(object.end(str::to_owned), expected);
+                assert_eq!(object.end(<[u8]>::to_vec), expected.as_bytes());
             }
         }
     }

@@ -1,0 +1,177 @@
+//! Records the [outcomes of calls](crate::proto::pushing::unconfirmed), and delivers them until they are confirmed.
+//!
+//! Earlier versions skip the outcome in a record. So while such a peer may be alive, each outcome is a message. When one
+//! appears, the outcomes that are still unconfirmed become messages too.
+
+use std::{mem::take, sync::Arc, time::Instant};
+
+use super::Core;
+use crate::{
+    id::{Cause, PushKey, SessionId, TopicName},
+    proto::{
+        AttachmentKey, Batch, CallOutcome, Op, Position, pushing::unconfirmed::UnconfirmedOutcomes,
+        wire::revision,
+    },
+};
+
+/// After so many confirmed outcomes, peers learn of them with the next call. Otherwise they do once a second.
+const ANNOUNCED_AFTER: usize = 128;
+
+/// The most sessions that one operation names.
+const SESSIONS_PER_OPERATION: usize = 1_024;
+
+/// What this node has yet to do for the outcomes of its sessions.
+#[derive(Debug, Default)]
+pub(super) struct OutcomeWork {
+    /// The confirmations that peers do not know, and how many outcomes they cover.
+    confirmed: Vec<(SessionId, Position)>,
+    confirmed_outcomes: usize,
+    conversion: Conversion,
+}
+
+/// How far the unconfirmed outcomes have become messages, for a peer of an earlier version.
+#[derive(Clone, Copy, Debug, Default)]
+enum Conversion {
+    #[default]
+    Done,
+    /// It goes on behind this session, or begins with the first.
+    After(Option<SessionId>),
+}
+
+impl OutcomeWork {
+    pub(super) fn convert_all(&mut self) {
+        self.conversion = Conversion::After(None);
+    }
+}
+
+impl Core {
+    /// Does the same as [`finish_push`](Self::finish_push), and sends the outcome to the push's client.
+    pub fn conclude_push(
+        &mut self,
+        session: SessionId,
+        key: &PushKey,
+        outcome: CallOutcome,
+        now: Instant,
+    ) {
+        if self.outcomes.confirmed_outcomes >= ANNOUNCED_AFTER {
+            self.announce_confirmed_outcomes(now);
+        }
+        // A session that ends with this push would take its outcomes along.
+        let may_travel_with_record = !self.leaving
+            && self.pushes.close_reason(session).is_none()
+            && !self.has_peer_that_skips_outcomes()
+            && self.replica.has_room_for_outcome(session, key, &outcome);
+        if may_travel_with_record {
+            self.commit(Op::HandledWith { session, key: key.clone(), outcome }, now);
+            self.handle_push_progress(session, now);
+        } else {
+            let cause = Cause::answer(session, key.clone(), outcome.kind);
+            // This fails if the session has ended, or if this node is leaving. The next one then answers.
+            let _ = self.send(session, outcome.message, Some(cause), now);
+            self.finish_push(session, key, now);
+        }
+    }
+
+    /// Wakes the connection of a session that has got an outcome.
+    pub(super) fn handle_outcome(&mut self, session: SessionId) {
+        let Some(key) = self.attachment_of(session) else { return };
+        if let Some(attachment) = self.attachments.get_mut(key) {
+            attachment.outcomes.has_all = false;
+        }
+        self.attachments.wake(key);
+    }
+
+    /// Adds the outcomes that a connection has not had to its batch. Each keeps its place among the messages to the
+    /// session, so it waits for earlier ones that the batch lacks.
+    pub(super) fn read_outcomes(&mut self, key: AttachmentKey, batch: &mut Batch) {
+        let Some(attachment) = self.attachments.get_mut(key) else { return };
+        let session = attachment.session;
+        let Some(outcomes) = self.replica.unconfirmed_outcomes(session) else { return };
+        let private = attachment.private_topic(|topic| self.replica.topics().get(topic));
+        let has_unread_messages = private.is_some_and(|(_, has_unread)| has_unread);
+        for outcome in outcomes.since(attachment.outcomes.given) {
+            let later_message = batch.entries.iter().position(|entry| {
+                entry.id.origin == outcome.id.origin
+                    && entry.id.seq > outcome.id.seq
+                    && entry.topic.is_private()
+            });
+            if later_message.is_none() && has_unread_messages {
+                return;
+            }
+            let topic =
+                private.map_or_else(|| TopicName::private(session), |(name, _)| name.clone());
+            let at = later_message.unwrap_or(batch.entries.len());
+            batch.entries.insert(at, Arc::new(outcome.to_entry(session, topic)));
+            attachment.note_given_outcome(outcome.number);
+        }
+        attachment.outcomes.has_all = true;
+    }
+
+    /// Frees the outcomes that a session's client has just confirmed. Peers learn that later.
+    pub(super) fn release_confirmed_outcomes(&mut self, session: SessionId) {
+        let attachment = self.attachments.of_mut(session);
+        if let Some(number) = attachment.and_then(|attached| attached.outcomes.take_confirmed()) {
+            self.release_outcomes_before(session, number);
+        }
+    }
+
+    /// Lets all nodes free the outcomes that clients have confirmed here.
+    pub(super) fn announce_confirmed_outcomes(&mut self, now: Instant) {
+        if self.leaving {
+            return;
+        }
+        self.outcomes.confirmed_outcomes = 0;
+        for sessions in take(&mut self.outcomes.confirmed).chunks(SESSIONS_PER_OPERATION) {
+            self.commit(Op::OutcomesConfirmed(sessions.to_vec()), now);
+        }
+    }
+
+    /// Prepares the outcomes of a session for its next owner.
+    pub(super) fn hand_outcomes_over(&mut self, session: SessionId, now: Instant) {
+        if self.has_peer_that_skips_outcomes() {
+            self.convert_outcomes(session, now);
+        }
+        self.announce_confirmed_outcomes(now);
+    }
+
+    /// Converts the outcomes of the next slice of sessions, except those whose owners do that themselves. Returns true
+    /// if no session is left.
+    pub(super) fn try_finish_converting_outcomes(&mut self, now: Instant) -> bool {
+        let Conversion::After(after) = take(&mut self.outcomes.conversion) else { return true };
+        let sessions = self.replica.sessions_after(after).take(self.limits.at_once.get());
+        let sessions: Vec<_> = sessions.map(|session| (session.id, session.claim.node)).collect();
+        for &(session, owner) in &sessions {
+            let liveness = &self.peers.liveness;
+            if !liveness.is_live(owner) || liveness.predates(owner, revision::OUTCOMES) {
+                self.convert_outcomes(session, now);
+            }
+            self.outcomes.conversion = Conversion::After(Some(session));
+        }
+        sessions.is_empty()
+    }
+
+    /// Replaces the unconfirmed outcomes of a session by messages.
+    fn convert_outcomes(&mut self, session: SessionId, now: Instant) {
+        let outcomes = self.replica.unconfirmed_outcomes(session).into_iter();
+        let outcomes: Vec<_> = outcomes.flat_map(UnconfirmedOutcomes::iter).cloned().collect();
+        for outcome in outcomes {
+            let cause = outcome.cause(session);
+            if self.send(session, outcome.answer.message, Some(cause), now).is_err() {
+                return; // This node is leaving.
+            }
+            self.release_outcomes_before(session, outcome.number + 1);
+        }
+    }
+
+    fn release_outcomes_before(&mut self, session: SessionId, number: u64) {
+        let (position, count) = self.replica.remove_outcomes_before(session, number);
+        if count > 0 {
+            self.outcomes.confirmed.push((session, position));
+            self.outcomes.confirmed_outcomes += count;
+        }
+    }
+
+    fn has_peer_that_skips_outcomes(&self) -> bool {
+        self.peers.liveness.has_peer_before(revision::OUTCOMES)
+    }
+}
