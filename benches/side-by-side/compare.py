@@ -20,10 +20,10 @@ from metrics import METRICS
 from systems import ALIASES, CHAT, HERE, INSTALLED, ROOMS, Server, systems
 
 CHANNELS = "exosphere exosphere-push exosphere-raw"
-ONE_NODE = f"bare {CHANNELS} exosphere-plain uws axum ws socketioxide socketio centrifugo"
+ONE_NODE = f"bare floor {CHANNELS} exosphere-plain uws axum ws socketioxide socketio centrifugo"
 SOCKET_IO = "exosphere-socketio socketioxide socketio"
 SEVERAL_NODES = f"{CHANNELS} exosphere-plain socketio centrifugo"
-INTERRUPTED = "exosphere-route exosphere-socketio centrifugo socketio socketioxide"
+INTERRUPTED = "exosphere exosphere-route exosphere-socketio centrifugo socketio socketioxide"
 
 LATENCY = [("p50_ms", "p50", "ms"), ("p99_ms", "p99", "ms")]
 ACKS = [("ack_p50_ms", "acknowledged, p50", "ms"), ("ack_p99_ms", "p99", "ms")]
@@ -161,6 +161,14 @@ SCENARIOS = {
         "500 rooms of two on one node, 8,000 messages a second", "",
         [("locked_us", "time under the core's lock for each message", "us"), cpu("message"), CARRIED],
         f"{CHANNELS} exosphere-plain", env=METRICS, drive=crowds.locked,
+    ),
+    "ceiling": Scenario(
+        "500 rooms of two on three nodes, 2,000 messages a second", "",
+        [
+            ("locked_us", "time under the core's lock for each message, on the busiest node", "us"),
+            ("thread_us", "on its cluster thread", "us"), CARRIED,
+        ],
+        "exosphere", nodes=3, env=METRICS, drive=crowds.ceiling,
     ),
     "spread": Scenario(
         "500 rooms of two on four nodes, 2,000 messages a second in all", "",

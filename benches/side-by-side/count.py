@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
-"""Counts the instructions, allocations, system calls and wake-ups of one message in real nodes. See README.md."""
+"""Counts the instructions, functions, allocations, system calls and wake-ups of one message in real nodes. See README.md."""
 
 from __future__ import annotations
 
 import argparse
+import collections
 import contextlib
 import dataclasses
 import pathlib
@@ -23,6 +24,8 @@ ALL_ROOMS, BUSY_ROOMS, ROOM_RATE = 500, 25, 16
 ALLOCATORS = ("malloc", "calloc", "realloc", "posix_memalign")
 # Every use of the core's lock goes through this function.
 LOCKED = "::run_under_lock"
+# A node decodes each frame of a peer here, outside the lock.
+DECODING = "::frame::Frame::decode"
 # The nodes of each cluster, in the order in which they start.
 CLUSTERS = (("alone",), ("reader", "publisher", "bystander"))
 
@@ -39,8 +42,11 @@ class Traffic:
 class Counts:
     instructions: int = 0
     locked_instructions: int = 0
+    decoding_instructions: int = 0
     allocations: int = 0
     locked_allocations: int = 0
+    # How often each function was called.
+    calls: collections.Counter[str] = dataclasses.field(default_factory=collections.Counter)
 
     @classmethod
     def read(cls, profile: pathlib.Path) -> Counts:
@@ -55,12 +61,23 @@ class Counts:
             elif line.startswith("calls="):
                 calls, cost = int(line.removeprefix("calls=").split()[0]), sum(map(int, next(lines).split()[1:]))
                 name = callee.partition("'")[0]
+                counts.calls[name] += calls
                 if name in ALLOCATORS:
                     counts.allocations += calls
                     counts.locked_allocations += calls * (LOCKED in callee)
                 elif name.endswith(LOCKED):
                     counts.locked_instructions += cost
+                elif name.endswith(DECODING):
+                    counts.decoding_instructions += cost
         return counts
+
+    def row(self, messages: float) -> str:
+        """Returns the cells for one message. Its functions are those that at least every other message runs."""
+        instructions = (self.instructions, self.locked_instructions, self.decoding_instructions)
+        cells = [f"{count / messages:,.0f}" for count in instructions]
+        cells.append(str(sum(calls >= messages / 2 for calls in self.calls.values())))
+        cells += [f"{count / messages:.1f}" for count in (self.allocations, self.locked_allocations)]
+        return " | ".join(cells)
 
 
 def control(pid: int, command: str) -> None:
@@ -141,7 +158,7 @@ def profile(system: System, roles: tuple[str, ...], folder: pathlib.Path, traffi
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    kinds = ["exosphere", *ALIASES, "exosphere-push", "exosphere-raw", "exosphere-plain"]
+    kinds = ["floor", "exosphere", *ALIASES, "exosphere-push", "exosphere-raw", "exosphere-plain"]
     parser.add_argument("--system", choices=kinds, default="exosphere", help="as for compare.py")
     parser.add_argument("--plain", dest="system", action="store_const", const="exosphere-plain", help="the last of these")
     parser.add_argument("--alone", action="store_true", help="only the node that is alone")
@@ -160,11 +177,11 @@ def main() -> None:
     busy_rooms = min(options.busy_rooms, options.clients // 2)
     traffic = Traffic(busy_rooms, options.clients // 2 - busy_rooms, options.rate or busy_rooms * ROOM_RATE)
     if not options.kernel:
-        print("| node | instructions | under the lock | allocations | under the lock |\n|---|---|---|---|---|")
+        print("| node | instructions | under the lock | decoding for peers | functions | allocations | under the lock |")
+        print("|---" * 7 + "|")
         for roles in CLUSTERS[:1] if options.alone else CLUSTERS:
             for role, messages in profile(system, roles, options.profiles, traffic):
-                each = (count / messages for count in dataclasses.astuple(Counts.read(options.profiles / role)))
-                print("| {} | {:,.0f} | {:,.0f} | {:.1f} | {:.1f} |".format(role, *each), flush=True)
+                print(f"| {role} | {Counts.read(options.profiles / role).row(messages)} |", flush=True)
     if shutil.which("strace"):
         print("\nalone: {:.2f} system calls, {:.2f} wake-ups".format(*kernel_work(system, options.profiles, traffic)))
     else:

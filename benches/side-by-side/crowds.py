@@ -272,3 +272,19 @@ def locked(serve: Serve, load_cpus: str) -> Result:
             "locked_us": (locked_seconds(server) - held) / millions, "cpu_us": (cpu_seconds(server) - used) / millions,
             "per_second": millions * 1e6 / SECONDS,
         }
+
+
+def ceiling(serve: Serve, load_cpus: str) -> Result:
+    """What a message costs the two parts of a node that no further core helps."""
+    names = {"locked_us": "lock_held_seconds_total", "thread_us": "cluster_thread_busy_seconds_total"}
+    seconds = 30  # The thread reports its time only once a second.
+    with joined(serve, 3, 1_000, load_cpus, members=2) as (server, crowd, watch):
+        watch.stopped.set()
+        crowd.do("send 0 2000:15")
+        before = {key: [metrics.read(server, port, name) for port in server.ports] for key, name in names.items()}
+        millions = crowd.do(f"send 0 2000:{seconds}")["messages"] / 1e6
+        result: Result = {"per_second": millions * 1e6 / seconds}
+        for key, name in names.items():
+            used = (metrics.read(server, port, name) - earlier for port, earlier in zip(server.ports, before[key]))
+            result[key] = max(used) / millions
+        return result

@@ -87,6 +87,7 @@ def systems(rooms, chat):
     """Returns all systems by name. The arguments are the paths of these two examples. The other examples are next to `rooms`."""
     known = {
         "bare": peer("a bare loop of `send`", "bare", BUILT / "bare-rooms", "127.0.0.1:PORT"),
+        "floor": peer("the floor: only what a call needs", "call", BUILT / "floor-rooms", "127.0.0.1:PORT"),
         "exosphere": exosphere(rooms, "exosphere", "call"),
         "exosphere-push": exosphere(rooms, "exosphere, pushes", "push"),
         "exosphere-fleeting": dataclasses.replace(

@@ -66,6 +66,14 @@ async function socketIo(url, event, receive, join) {
 
 /** For each protocol, connects a client that calls `receive` for each message. Returns how it sends one. */
 const CLIENTS = {
+  async call(port, receive) {
+    globalThis.WebSocket ??= WebSocket;
+    const { connect } = await import("../../../src/server/script/exosphere.mjs");
+    const room = connect(`http://127.0.0.1:${port}/live?user=u${port}`).subscribe("/chat/all");
+    room.on("said", ({ text }) => receive(text));
+    await room.ready;
+    return (text) => room.call("say", text).catch(() => {});
+  },
   async exosphere(port, receive) {
     globalThis.WebSocket ??= WebSocket;
     const { connect } = await import("../../../src/server/script/exosphere.mjs");
