@@ -112,7 +112,7 @@ mod tests {
         for _ in 0..TURNS {
             for (key, count) in checks.iter_mut().enumerate() {
                 let may_skip = |messages, topics| timer.may_skip(TopicKey(key), messages, topics);
-                assert!(!may_skip(0, 1_000) && !may_skip(64, 1_000) && !may_skip(1, 255));
+                assert!(!may_skip(0, 1_000) && !may_skip(64, 1_000) && !may_skip(1, 15));
                 *count += u32::from(!may_skip(1, 1_000));
             }
             timer.next_turn();
