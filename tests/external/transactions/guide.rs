@@ -71,7 +71,9 @@ fn a_call_outlasts_the_runtime_of_its_node() {
         };
         let (answer, ()) = tokio::join!(orders.call::<i64>("order", "tea"), crash);
 
-        assert_eq!((answer.unwrap(), RUNS.load(Relaxed)), (1, 2));
+        // The dying run may still draw an id, and a rollback does not return that.
+        let ids = sqlx::query_scalar::<_, i64>("SELECT id FROM items").fetch_all(&site.pool).await;
+        assert_eq!((ids.unwrap(), RUNS.load(Relaxed)), (vec![answer.unwrap()], 2));
         assert_eq!(site.items().await, ["tea"]);
     });
 }
