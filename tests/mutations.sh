@@ -291,7 +291,7 @@ mutate 'a session expires on a node that catches up' core/sweep.rs \
   's/self\.raise_fence_if_in_doubt\(session, now\);//' \
   a_node_that_catches_up_asks_its_peers_before_a_session_expires
 mutate 'a push of another node raises no fence' core/push_scheduler.rs \
-  's/\.is_some_and\(is_foreign\)/$& && false/' \
+  's/if push\.id\.origin != self\.id/$& && false/' \
   a_push_just_after_a_partition_runs_once
 mutate 'a skipped number raises no fence' core/pushes.rs \
   's/inbox\.would_skip_numbers\(key\)/$& && false/' \
@@ -305,7 +305,7 @@ mutate 'what follows the forgotten waits for ever' core/sweep.rs \
   's/self\.give_up_waiting\(now\);//' \
   an_operation_with_an_unknown_dependency_is_applied_after_a_timeout
 mutate 'what a push led to does not follow the push' core/push_scheduler.rs \
-  's/if !self\.replica\.is_retired\(id\.origin\) \{/if false {/' \
+  's/if !self\.replica\.is_retired\(accepted_by\.origin\) \{/if false {/' \
   the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes
 mutate 'what a live node has is given up' replication/dependencies.rs \
   's/is_given_up\) && !is_coming/is_given_up) \&\& (true || is_coming)/' \

@@ -31,8 +31,9 @@ fn no_restart_runs_a_handled_call_again() {
         let lost = calls.filter(|key| !site.handled.contains(key)).count();
         let unanswered: usize = site.pages.iter().map(|page| page.unanswered.len()).sum();
         let repeats = site.repeats;
-        (lost + repeats + unanswered > 0)
-            .then(|| format!("seed {seed}: {lost} lost, {repeats} repeated, {unanswered} unanswered"))
+        (lost + repeats + unanswered > 0).then(|| {
+            format!("seed {seed}: {lost} lost, {repeats} repeated, {unanswered} unanswered")
+        })
     });
     let failures: Vec<_> = results.into_iter().flatten().collect();
     assert!(failures.is_empty(), "{} seeds fail: {failures:?}", failures.len());
