@@ -8,6 +8,7 @@
 pub(crate) mod event;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod refusal;
+#[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod scratch;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod surrogates;
@@ -23,6 +24,7 @@ use thiserror::Error;
 
 #[cfg(any(feature = "client", feature = "node"))]
 pub use self::refusal::Refusal;
+#[cfg(any(feature = "client", feature = "node"))]
 use self::scratch::Scratch;
 
 /// A message: either text in UTF-8, or bytes. Cheap to clone.

@@ -157,6 +157,7 @@ impl Feed {
 
     /// Passes a client's push to the core, and returns whether it is accepted, deferred or refused. `facts` is what the
     /// transport knows about the push beyond its key. Fails if the push is a write, and the client may only read.
+    #[cfg(any(feature = "grpc", feature = "sim", feature = "socketio"))]
     pub(crate) fn push_with(
         &self,
         key: &PushKey,
