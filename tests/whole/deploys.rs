@@ -95,6 +95,33 @@ fn a_node_is_ready_and_answers_for_streams_only_once_it_has_caught_up() {
     });
 }
 
+/// Goal: a node reads a member's record long before its goodbye, and does not report that member in between.
+#[test]
+fn a_node_that_catches_up_misses_no_member_that_has_left() {
+    simulate_isolated(1, async |dice| {
+        let cluster = Cluster::new(2, NetConditions::CALM, dice);
+        cluster.try_start(0, configure).await.unwrap();
+        let seed = cluster.node(0).addr().to_string();
+        cluster.try_start(1, |builder| configure(builder).seed(seed)).await.unwrap();
+        site::until_ready(&cluster.node(1)).await;
+        tokio::time::sleep(Duration::from_secs(2)).await; // In virtual time, for the records of both.
+        for room in 0..ROOMS {
+            let topic = cluster.node(0).topic(&format!("/kept/{room}")).unwrap();
+            topic.publish("x".repeat(4_000)).await.unwrap();
+        }
+        cluster.drain(0).await;
+        cluster.net.set_bandwidth(100_000);
+        let seed = cluster.node(1).addr().to_string();
+        cluster.try_start(0, |builder| configure(builder).seed(seed)).await.unwrap();
+        let new = cluster.node(0);
+        until("the new node has all rooms", Duration::from_secs(60), || {
+            assert!(new.missing_members().is_empty(), "{:?}", new.missing_members());
+            rooms(&new) == ROOMS
+        })
+        .await;
+    });
+}
+
 #[test]
 fn a_node_that_drains_as_a_partition_ends_hands_over() {
     simulate(4, async |dice| {

@@ -35,7 +35,12 @@ impl Core {
         let has_work = !self.held_sessions.is_empty()
             || self.exclusives.has_waiting()
             || self.schedules.next_due().is_some_and(|due| due <= now);
-        self.hold.as_ref().filter(|_| has_work)?.lasting_since(now)
+        self.awaits_members_since(now).filter(|_| has_work)
+    }
+
+    /// Returns since when a hold has lasted, unless the news of its members may still be on the way from a peer.
+    pub(super) fn awaits_members_since(&self, now: Instant) -> Option<Instant> {
+        self.hold.as_ref().filter(|_| !self.lacks_backlog())?.lasting_since(now)
     }
 
     /// Returns whether this node must not begin a job or publish a scheduled message.

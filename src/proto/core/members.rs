@@ -98,9 +98,12 @@ impl Core {
         may_dismiss
     }
 
-    /// Returns the members that have gone without a goodbye.
+    /// Returns the members that have gone without a goodbye. A newcomer names none while it still reads their records.
     pub(crate) fn missing_members(&self, now: Instant) -> Vec<MissingMember> {
-        let has_waited = self.hold.as_ref().is_some_and(|hold| hold.lasting_since(now).is_some());
+        if !self.members.has_own_record() && self.lacks_backlog() {
+            return Vec::new();
+        }
+        let has_waited = self.awaits_members_since(now).is_some();
         self.members.missing(&self.peers.liveness, has_waited, now)
     }
 
