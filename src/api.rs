@@ -2,6 +2,8 @@
 //!
 //! `App` is in `live`, and the code that runs handlers is in `calls`.
 
+#[cfg(feature = "live")]
+pub(crate) mod asking;
 pub(crate) mod claims;
 pub(crate) mod directory;
 pub(crate) mod dismissal;

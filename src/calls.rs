@@ -11,6 +11,7 @@ mod channel;
 mod connection;
 mod deadline;
 mod events;
+mod map_checks;
 mod outcome;
 mod permission_cache;
 mod rates;

@@ -16,6 +16,7 @@
 //!             task <--+    a connection to one node, and then to another
 //! ```
 
+mod answering;
 mod backoff;
 mod channels;
 mod connector;

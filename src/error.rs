@@ -4,6 +4,8 @@ use std::fmt;
 
 use thiserror::Error;
 
+#[cfg(feature = "live")]
+use crate::api::{asking::AskError, topic::map::MapError};
 #[cfg(feature = "control")]
 use crate::control::ControlError;
 use crate::{
@@ -27,6 +29,10 @@ use crate::{
 #[derive(Error)]
 #[non_exhaustive]
 pub enum Error {
+    /// See [`AskError`].
+    #[cfg(feature = "live")]
+    #[error(transparent)]
+    Ask(#[from] AskError),
     /// See [`ControlError`].
     #[cfg(feature = "control")]
     #[error(transparent)]
@@ -46,6 +52,10 @@ pub enum Error {
     /// See [`JsonError`].
     #[error(transparent)]
     Json(#[from] JsonError),
+    /// See [`MapError`].
+    #[cfg(feature = "live")]
+    #[error(transparent)]
+    Map(#[from] MapError),
     /// See [`PublishError`].
     #[error(transparent)]
     Publish(#[from] PublishError),
@@ -64,6 +74,8 @@ impl fmt::Debug for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if f.alternate() {
             return match self {
+                #[cfg(feature = "live")]
+                Self::Ask(error) => f.debug_tuple("Ask").field(error).finish(),
                 #[cfg(feature = "control")]
                 Self::Control(error) => f.debug_tuple("Control").field(error).finish(),
                 Self::Dismiss(error) => f.debug_tuple("Dismiss").field(error).finish(),
@@ -75,6 +87,8 @@ impl fmt::Debug for Error {
                 }
                 Self::Join(error) => f.debug_tuple("Join").field(error).finish(),
                 Self::Json(error) => f.debug_tuple("Json").field(error).finish(),
+                #[cfg(feature = "live")]
+                Self::Map(error) => f.debug_tuple("Map").field(error).finish(),
                 Self::Publish(error) => f.debug_tuple("Publish").field(error).finish(),
                 Self::Serve(error) => f.debug_tuple("Serve").field(error).finish(),
                 Self::Start(error) => f.debug_tuple("Start").field(error).finish(),

@@ -133,6 +133,7 @@ mod docs {
     #[doc = include_str!("../docs/getting-started.md")]
     #[doc = include_str!("../docs/guarantees.md")]
     #[doc = include_str!("../docs/licensing.md")]
+    #[doc = include_str!("../docs/maps.md")]
     #[doc = include_str!("../docs/migrating-from-atmosphere.md")]
     #[doc = include_str!("../docs/presence.md")]
     #[doc = include_str!("../docs/scaling.md")]
@@ -140,6 +141,7 @@ mod docs {
     #[doc = include_str!("../docs/settings.md")]
     #[doc = include_str!("../docs/streams.md")]
     #[doc = include_str!("../docs/topics.md")]
+    #[cfg_attr(feature = "client", doc = include_str!("../docs/asking.md"))]
     #[cfg_attr(feature = "client", doc = include_str!("../docs/rust-client.md"))]
     #[cfg_attr(all(feature = "client", feature = "sim"), doc = include_str!("../docs/testing.md"))]
     struct Manual;

@@ -29,7 +29,7 @@
 //! | [load](Channel::load) | a guard's arguments, [`Granted`], [`Rows`] | [`Versioned`] |
 //! | [handler](Channel::on) | a guard's arguments, [`Granted`], [`Data`], [`Caller`] | its answer, or [`Changed`] |
 //!
-//! With only the feature `client`, this module has [`Event`] alone.
+//! With only the feature `client`, this module has just [`Event`] and [`asking::Question`].
 
 #[cfg(feature = "live")]
 mod allow;
@@ -39,6 +39,12 @@ mod answer;
 mod application;
 #[cfg(feature = "live")]
 mod arguments;
+/// Questions to a user's device, such as commands. A `User` asks, and a client's channel `@me` answers.
+pub mod asking {
+    #[cfg(feature = "live")]
+    pub use crate::api::asking::AskError;
+    pub use crate::message::question::Question;
+}
 #[cfg(feature = "live")]
 pub mod bearer;
 #[cfg(feature = "live")]
@@ -56,6 +62,8 @@ mod handlers;
 #[cfg(feature = "live")]
 mod loads;
 #[cfg(feature = "live")]
+mod map_loads;
+#[cfg(feature = "live")]
 mod mount;
 #[cfg(feature = "live")]
 mod path;
@@ -65,6 +73,11 @@ pub(crate) mod postgres;
 mod sign_in;
 #[cfg(all(feature = "live", feature = "sim"))]
 mod simulated;
+/// The values that the cluster keeps for a topic: see [`Topic::map`] and [`Channel::map`].
+#[cfg(feature = "live")]
+pub mod topic_map {
+    pub use crate::api::topic::map::{MapChange, MapChanges, MapError, TopicMap};
+}
 #[cfg(feature = "live")]
 mod transactions;
 

@@ -6,6 +6,10 @@
     allow(dead_code, unreachable_pub, reason = "only these features export `Event`")
 )]
 pub(crate) mod event;
+#[cfg(any(feature = "client", feature = "live"))]
+pub(crate) mod map_event;
+#[cfg(any(feature = "client", feature = "live"))]
+pub(crate) mod question;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod refusal;
 #[cfg(any(feature = "client", feature = "node"))]

@@ -34,6 +34,7 @@ mod explain;
 pub mod licensing;
 mod limits;
 mod log;
+mod maps;
 mod membership;
 mod op;
 mod position;
@@ -53,7 +54,7 @@ pub mod wire;
 pub(crate) use self::core::BegunPush;
 #[cfg(feature = "node")]
 pub(crate) use self::core::MemberFacts;
-pub use core::{Attached, Core, CoreEvent, Ended, Outputs, Push};
+pub use core::{Attached, Core, CoreEvent, Ended, MapRefused, Outputs, Push};
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
     schedules::Scheduled,
@@ -84,6 +85,7 @@ pub use log::{
     topic_log::{Cursor, History, LogLimits, TopicLog},
     topics::{TopicKey, TopicState, Topics},
 };
+pub use maps::{MapCopy, MapEntry, MapLimits, MapSize, MapUsage, Maps};
 pub use membership::{
     announcement::{Announcement, InvalidAnnouncement, MemberState},
     events::NodeEvent,

@@ -1,4 +1,4 @@
-//! Reports that only Tower Control returns: on users, on calls, on streams, and on what applies to a topic.
+//! Reports that only Tower Control returns: on users, on calls, on maps, on streams, and on what applies to a topic.
 
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -51,6 +51,38 @@ pub(crate) struct RemovalReport {
     pub(crate) topic: Option<String>,
     /// The reason that the clients were given.
     pub(crate) reason: String,
+}
+
+/// The map of a topic.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct MapReport {
+    /// The name of the topic.
+    pub(crate) name: String,
+    /// How many entries the map has.
+    pub(crate) keys: usize,
+    /// How many bytes they count against the limit.
+    pub(crate) bytes: usize,
+    /// How many entries one map may have on this node.
+    pub(crate) max_keys: usize,
+    /// How many bytes one map may have on this node.
+    pub(crate) max_bytes: usize,
+}
+
+/// One entry of a map.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct MapEntryReport {
+    /// The key.
+    pub(crate) key: String,
+    /// The value as JSON: the first 4,096 bytes.
+    pub(crate) text: String,
+    /// Whether `text` holds only the beginning of the value.
+    pub(crate) cut: bool,
+    /// The length of the value, in bytes.
+    pub(crate) bytes: usize,
+    /// When the value was written, by the clock that was furthest ahead.
+    pub(crate) written_ms: u64,
+    /// The id of the node that has written it.
+    pub(crate) node: String,
 }
 
 /// The latest failed calls on all nodes.

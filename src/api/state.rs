@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The longest state, as JSON.
-const MAX_BYTES: usize = 8 << 20;
+pub(crate) const MAX_BYTES: usize = 8 << 20;
 
 /// The highest version that JavaScript can count to.
 pub(crate) const MAX_VERSION: u64 = (1 << 53) - 1;

@@ -3,6 +3,8 @@
 //! A message is published at once or later, and once or repeatedly.
 
 mod management;
+#[cfg(feature = "live")]
+pub(crate) mod map;
 mod receipt;
 
 use std::{fmt, sync::Arc, time::Duration};

@@ -38,7 +38,14 @@ impl ClusterLookup {
         if is_new {
             let (directory, topic) = (Arc::clone(self), topic.clone());
             self.clients.spawn(Span::none(), async move {
-                directory.clients.until_cancelled(directory.check_versions(&topic, every)).await;
+                if directory.hub.gate().channels.has_map(&topic) {
+                    directory.clients.until_cancelled(directory.check_map(&topic, every)).await;
+                } else {
+                    directory
+                        .clients
+                        .until_cancelled(directory.check_versions(&topic, every))
+                        .await;
+                }
             });
         }
     }

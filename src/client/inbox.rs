@@ -35,7 +35,10 @@ use super::duplicates::DuplicateFilter;
 use crate::{
     id::{MessageId, NodeId, SessionId, SortKey, TopicName},
     message::Message,
-    proto::wire::postman::{FromClient, FromNode, NamedCause, Shown},
+    proto::wire::{
+        maps,
+        postman::{FromClient, FromNode, NamedCause, Shown},
+    },
 };
 
 pub(super) use self::listeners::{EventSelector, ListenerId, Next, QueuedEvent};
@@ -137,10 +140,15 @@ impl ReceiveQueue {
     /// `has_subscribed` is true if the application has subscribed to the topic itself. If it has not, the change or gap
     /// still goes to the channel's listeners.
     pub(super) fn route_frame(&mut self, frame: FromNode, has_subscribed: bool) {
-        let has_version = |json: serde_json::Value| json["version"].is_u64();
+        let is_of_state = |message: &Message| {
+            message.as_bytes().starts_with(maps::EVENT_PREFIX.as_bytes())
+                || message
+                    .parse_json::<serde_json::Value>()
+                    .is_ok_and(|json| json["version"].is_u64())
+        };
         match &frame {
             FromNode::Message { id, topic, cause, message, order, .. }
-                if self.is_followed(topic) && message.parse_json().is_ok_and(has_version) =>
+                if self.is_followed(topic) && is_of_state(message) =>
             {
                 let received = Received {
                     id: *id,
@@ -460,7 +468,7 @@ impl ReceiveQueue {
     /// Sends an event to the shared states that follow `topic`. A state whose queue is full misses it.
     pub(super) fn notify_followers(&self, topic: &str, event: &Event) {
         for (_, follower) in self.followers.iter().filter(|(followed, _)| followed == topic) {
-            let _ = follower.try_send(event.clone()); // The next version shows the hole.
+            let _ = follower.try_send(event.clone()); // The next version or checksum shows the hole.
         }
     }
 

@@ -20,6 +20,7 @@ use tokio::{
 };
 
 use super::{
+    answering::Answering,
     channels::{Hold, Holder},
     deadlines::is_expiry,
     errors::{CallError, PushError, SubscribeError},
@@ -41,6 +42,7 @@ use crate::{
 pub(super) struct Shared {
     state: Mutex<LockedState>,
     pub(super) queue_locks: QueueLocks,
+    pub(super) answering: Answering,
     /// The free capacity of the push queue, in bytes.
     push_capacity: Arc<Semaphore>,
     /// Notified when there is something to send, or when there will be no more.
@@ -109,6 +111,7 @@ impl Shared {
                 subscribe_waiters: BTreeMap::new(),
             }),
             queue_locks: QueueLocks::default(),
+            answering: Answering::default(),
             push_capacity: Arc::new(Semaphore::new(Self::MAX_PUSHED_BYTES)),
             transmit: Notify::new(),
             timer: Notify::new(),

@@ -6,6 +6,8 @@
 mod follower;
 mod lateness;
 mod loading;
+mod map_copy;
+mod map_task;
 mod named;
 mod version_reuse;
 mod window;
@@ -32,6 +34,8 @@ pub use self::named::{Committed, Follow, LiveState};
 use self::{
     follower::{Apply, Follower, Loaded, ReceivedChange, Request, Revision},
     loading::{load, with_jitter},
+    map_copy::MapCopy,
+    map_task::MapAnswers,
     window::Window,
 };
 use super::{
@@ -81,6 +85,8 @@ struct Inner<S, C> {
     wake_task: Notify,
     /// Why the last older page was not loaded.
     page_error: Mutex<Option<SubscribeError>>,
+    /// Set if the state is a map.
+    map: Option<MapAnswers>,
 }
 
 /// The functions that parse and apply the changes of a shared state.
@@ -191,7 +197,7 @@ where
     C: Send + 'static,
 {
     let first = Request { known: None, rows: Rows::newest(window.first_rows) };
-    let (mut subscription, loaded) =
+    let (mut subscription, (loaded, map)) =
         ChannelSubscription::with_first_load(&shared, &topic, first).await?;
     let Loaded { version, state: Some(state), start } = loaded else {
         return Err(SubscribeError::TimedOut);
@@ -209,6 +215,7 @@ where
         follower: Mutex::new(follower),
         wake_task: Notify::new(),
         page_error: Mutex::default(),
+        map: map.is_some().then(MapAnswers::default),
     });
     let state = SharedState { inner: Arc::clone(&inner), status };
     tokio::spawn(async move {
@@ -217,10 +224,17 @@ where
                 let _ = status_sender.send(status); // Nobody may be left.
             }
         };
+        let report_revision = |revision| report(Ok(revision));
+        let running = async {
+            match map {
+                Some(map) => inner.run_map(map, &mut subscription, report_revision).await,
+                None => inner.run(&mut subscription, report_revision).await,
+            }
+        };
         tokio::select! {
             biased;
             () = status_sender.closed() => {}
-            why = inner.run(&mut subscription, |revision| report(Ok(revision))) => report(Err(why)),
+            why = running => report(Err(why)),
         }
     });
     Ok(state)
@@ -278,10 +292,7 @@ impl<S: Clone, C: Serialize> SharedState<S, C> {
         let (permit, envelope) = question?;
         let number = follower.lock().add_own_change(change);
         wake_task.notify_one();
-        let record_version = |version| {
-            follower.lock().handle_answer(number, version, clock::now());
-            wake_task.notify_one();
-        };
+        let record_version = |version| self.inner.record_answer(number, version);
         // Without a version, the change is taken back. This has no effect once a version is recorded.
         let _take_back = OnDrop::new(|| record_version(None));
         let answer = channel.shared.ask_raw(permit, envelope, InNewSession::NeverRunsAgain).await?;
@@ -417,6 +428,17 @@ impl<S, C> Inner<S, C> {
     }
 }
 
+impl<S: Clone, C> Inner<S, C> {
+    /// Records the `version` in the answer to this client's change with this `number`.
+    fn record_answer(&self, number: u64, version: Option<u64>) {
+        match &self.map {
+            Some(answers) => answers.add(number),
+            None => self.follower.lock().handle_answer(number, version, clock::now()),
+        }
+        self.wake_task.notify_one();
+    }
+}
+
 impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
     /// Applies changes and runs loads, and passes each revision to `report`. Returns why the state has ended.
     async fn run(
@@ -477,11 +499,11 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
         if !request.rows.is_page() {
             let on_failure = |error| self.handle_failed_reload(error);
             let loaded = load(&self.channel, request, Duration::MAX, on_failure).await;
-            return loaded.map(ReceivedChange::Loaded);
+            return loaded.map(|(loaded, _)| ReceivedChange::Loaded(loaded));
         }
         let page = load(&self.channel, request, PAGE_WITHIN, drop).await;
         *self.page_error.lock() = page.as_ref().err().cloned();
-        Ok(page.map_or(ReceivedChange::NoPage, ReceivedChange::Loaded))
+        Ok(page.map_or(ReceivedChange::NoPage, |(page, _)| ReceivedChange::Loaded(page)))
     }
 
     /// Offers the error to the application, and warns once until a load succeeds.
@@ -542,7 +564,7 @@ impl ChannelSubscription {
         shared: &Arc<Shared>,
         topic: &str,
         request: Request,
-    ) -> Result<(Self, Loaded<S>), SubscribeError> {
+    ) -> Result<(Self, (Loaded<S>, Option<MapCopy>)), SubscribeError> {
         loop {
             // During a renewal, nobody knows yet whose state this is.
             let is_in_time = shared.wait_for_channels(ClientMachine::is_live).await;

@@ -30,6 +30,7 @@ use super::{
 use crate::{
     base::clock,
     id::SessionId,
+    message,
     proto::{Backoff, wire::postman},
 };
 
@@ -65,18 +66,15 @@ pub(super) struct ClientTask {
 }
 
 impl ClientTask {
-    /// Starts the task that keeps the client connected. If the application has set a callback with `on_question`
-    /// (`answering`), the task also passes the node's questions to it. Dropping `ended` tells the `Client` that the
-    /// task is over.
+    /// Starts the task that keeps the client connected, and answers the node's questions. `answering` is the callback of
+    /// `on_question`. Dropping `ended` tells the `Client` that the task is over.
     #[expect(clippy::disallowed_methods, reason = "a client is no node: its one task ends with it")]
     pub(super) fn spawn(self, answering: Option<AnswerCallback>, ended: oneshot::Sender<()>) {
         let task = async move {
-            match &answering {
-                None => self.run().await,
-                Some(answering) => tokio::select! {
-                    () = self.run() => {}
-                    () = self.answer_questions(answering) => {}
-                },
+            tokio::select! {
+                biased;
+                never = self.answer_questions(answering.as_ref()) => match never {},
+                () = self.run() => {}
             }
             drop(ended);
         };
@@ -192,19 +190,36 @@ impl ClientTask {
     }
 
     /// Lets the application answer questions, several at the same time.
-    async fn answer_questions(&self, answering: &AnswerCallback) {
+    async fn answer_questions(&self, answering: Option<&AnswerCallback>) -> Infallible {
         let mut answers = FuturesUnordered::new();
         loop {
             tokio::select! {
+                biased;
+                Some(()) = answers.next() => {}
                 (id, question) = self.shared.next_question(), if answers.len() < MAX_ANSWERED => {
-                    let answer = AssertUnwindSafe(async { answering.0(question).await });
-                    answers.push(answer.catch_unwind().map(move |answer| (id, answer)));
-                }
-                Some((id, answer)) = answers.next() => {
-                    let answer = answer.unwrap_or_else(|_| Err("the client failed".to_owned()));
-                    self.shared.command(|machine| machine.questions.answer(&id, answer));
+                    answers.push(self.answer_question(id, question, answering));
                 }
             }
+        }
+    }
+
+    async fn answer_question(
+        &self,
+        id: String,
+        question: message::Message,
+        answering: Option<&AnswerCallback>,
+    ) {
+        let answer = match (question.parse_json(), answering) {
+            (Ok(round), _) => self.shared.answering.reply(round).await,
+            (Err(_), Some(answering)) => {
+                let answer =
+                    AssertUnwindSafe(async { answering.0(question).await }).catch_unwind().await;
+                Some(answer.unwrap_or_else(|_| Err("the client failed".to_owned())))
+            }
+            (Err(_), None) => None,
+        };
+        if let Some(answer) = answer {
+            self.shared.command(|machine| machine.questions.answer(&id, answer));
         }
     }
 

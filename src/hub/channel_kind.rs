@@ -24,6 +24,8 @@ pub(crate) struct ChannelKind {
     pub(crate) presence: Option<Arc<PresenceSharing>>,
     pub(crate) history: Option<History>,
     pub(crate) has_last_value: bool,
+    /// True if the shared state is the topic's map.
+    pub(crate) has_map: bool,
     /// Loads the shared state.
     pub(crate) load: Option<Loader>,
     /// Loads only its version, at this interval.
@@ -55,6 +57,11 @@ impl ChannelKinds {
     /// Returns whether a topic is a channel of an application.
     pub(crate) fn covers(&self, topic: &str) -> bool {
         self.index_of(topic).is_some()
+    }
+
+    /// Returns whether the shared state of a topic is its map.
+    pub(crate) fn has_map(&self, topic: &str) -> bool {
+        self.of(topic).is_some_and(|kind| kind.has_map)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ChannelKind> {

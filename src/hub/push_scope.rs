@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Instant,
 };
@@ -63,6 +64,8 @@ pub(crate) struct CurrentCall {
     /// The route of the running handler, and its name in a channel.
     handler: RefCell<Option<(Arc<str>, Option<&'static str>)>>,
     tally: RefCell<CallTally>,
+    /// How often this run has asked each question of each user.
+    asked: RefCell<BTreeMap<(TopicName, &'static str), u64>>,
     /// True while the client waits for an answer that only its session can carry.
     awaits_answer: Cell<bool>,
     /// What the handler of a channel has returned.
@@ -115,6 +118,7 @@ impl CurrentCall {
             answer: Cell::default(),
             handler: RefCell::default(),
             tally: RefCell::default(),
+            asked: RefCell::default(),
             dismissals: RefCell::default(),
             rechecked: RefCell::default(),
         }
@@ -129,6 +133,7 @@ impl CurrentCall {
     pub(crate) fn restart() {
         CALL.with(|call| {
             call.run.borrow_mut().restart();
+            call.asked.take();
             if let Some((key, _)) = &call.push {
                 call.awaits_answer.set(key.is_question());
             }
@@ -199,6 +204,25 @@ impl CurrentCall {
     pub(crate) fn id() -> Option<String> {
         let keyed = CALL.try_with(|call| call.keyed_id.get().cloned()).ok()?;
         keyed.or_else(|| current_push().map(|(key, scope)| scope.id_of(&key)))
+    }
+
+    /// Returns the id of a question to the user with this topic. It is the same in each run of a call that has an id.
+    pub(crate) fn next_question_id(user: &TopicName, name: &'static str) -> String {
+        let Some(call_id) = Self::id() else { return uuid::Uuid::new_v4().to_string() };
+        CALL.with(|call| {
+            let mut asked = call.asked.borrow_mut();
+            let times = asked.entry((user.clone(), name)).or_default();
+            *times += 1;
+            format!("{call_id}.{name}.{times}")
+        })
+    }
+
+    /// Returns whether a lost node may have begun the current call.
+    pub(crate) fn is_inherited(hub: &Hub) -> bool {
+        let push = CALL.try_with(|call| Some((call.session, call.push.as_ref()?.0.clone())));
+        push.ok()
+            .flatten()
+            .is_some_and(|(session, key)| hub.read(|core| core.is_inherited(session, &key)))
     }
 }
 

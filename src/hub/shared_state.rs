@@ -58,7 +58,7 @@ const ABANDON_AFTER: Duration = Duration::from_secs(60);
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 const NO_STATE: &str =
-    "this topic has no state: give it one with `Channel::load` or `Builder::state`";
+    "this topic has no state: give it one with `Channel::map`, `Channel::load` or `Builder::state`";
 
 /// The application's functions for states, and the loads that are under way.
 pub(crate) struct SharedStateLoader {

@@ -60,6 +60,7 @@ pub(super) struct HandlerInfo {
 pub(super) struct Settings {
     pub(super) history: Option<History>,
     pub(super) has_last_value: bool,
+    pub(super) has_map: bool,
     /// Up to how many people the presence lists, if there is one.
     pub(super) presence: Option<usize>,
     pub(super) max_message_bytes: Option<usize>,
@@ -143,6 +144,14 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         T: Answer,
     {
         self.add(HandlerInfo { name, is_for_readers: true }, Unbound::new(handler, T::into_outcome))
+    }
+
+    /// Lets pages follow the [map](crate::Topic::map) of each topic as its shared state. Each client that the guard
+    /// admits may read all entries. A channel with a map has no `load`, `history` or `last_value`.
+    #[doc(alias = "key_value")]
+    pub fn map(mut self) -> Self {
+        self.settings.has_map = true;
+        self
     }
 
     /// Gives each topic a shared state, which pages load and then follow. Your database numbers the changes of a topic

@@ -11,6 +11,7 @@ use super::{
     functions::{Bound, CallReason},
     handlers::{Handlers, SLOW_AFTER},
     loads::Loads,
+    map_loads,
     sign_in::SignIn,
     transactions::Transactions,
 };
@@ -176,7 +177,8 @@ impl MountedApps {
     pub(crate) fn announce(&self, announcement: &mut Announcement) {
         for channel in &self.channels {
             let handlers = channel.handlers.iter().map(|(info, _)| info.name);
-            announcement.catalog.add(&channel.pattern, handlers, channel.load.is_some());
+            let has_state = channel.load.is_some() || channel.settings.has_map;
+            announcement.catalog.add(&channel.pattern, handlers, has_state);
         }
     }
 
@@ -280,6 +282,10 @@ impl BoundChannel {
         if self.settings.has_last_value && self.settings.history.is_some() {
             return Err("a channel has `history` or `last_value`, not both".to_owned());
         }
+        let keeps_events = self.settings.has_last_value || self.settings.history.is_some();
+        if self.settings.has_map && (self.load.is_some() || keeps_events) {
+            return Err("a channel with `map` has no `load`, `history` or `last_value`: give them a channel of their own".to_owned());
+        }
         if self.settings.presence.is_some_and(|listed| listed > MAX_LISTED) {
             return Err(format!("`Channel::presence_limit` is {MAX_LISTED} at most"));
         }
@@ -335,7 +341,12 @@ impl BoundChannel {
             presence: settings.presence.map(sharing),
             history: settings.history,
             has_last_value: settings.has_last_value,
-            load: loads.state(),
+            has_map: settings.has_map,
+            load: if settings.has_map {
+                Some(map_loads::loader(target.table.cluster.clone()))
+            } else {
+                loads.state()
+            },
             version: loads.version(),
         });
         let handlers = Arc::new(Handlers::new(self, target.transactions.clone()));
@@ -359,6 +370,7 @@ impl BoundChannel {
             ("share_presence", settings.presence.map(|listed| describe_presence(pattern, listed))),
             ("rate_limit", settings.rates.map(|rates| format!("{pattern}: {}", rates.describe()))),
             ("state", self.load.as_ref().map(|_| pattern.clone())),
+            ("state", settings.has_map.then(|| format!("{pattern}: a map"))),
             (
                 "state_version",
                 self.version.as_ref().map(|(every, _)| format!("{pattern}: every {every:?}")),

@@ -183,6 +183,9 @@ pub(crate) mod code {
     pub(crate) const INTERNAL: &str = "internal";
     /// The data of a call is not what its handler takes.
     pub(crate) const INVALID_DATA: &str = "invalid_data";
+    /// A handler has written to a map that has no room.
+    #[cfg(feature = "live")]
+    pub(crate) const MAP_FULL: &str = "map_full";
     /// No channel has this path.
     pub(crate) const NOT_FOUND: &str = "not_found";
     /// A rate limit would admit a call only after its timeout.

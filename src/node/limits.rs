@@ -5,7 +5,11 @@ use std::{num::NonZeroUsize, ops::RangeInclusive, time::Duration};
 use thiserror::Error;
 
 use crate::{
-    base::system::process, hub::HEARTBEAT, proto, proto::LogLimits, server::IDLE_CONNECTION,
+    base::system::process,
+    hub::HEARTBEAT,
+    proto,
+    proto::{LogLimits, MapLimits},
+    server::IDLE_CONNECTION,
 };
 
 /// The default number of clients that may be connected.
@@ -140,9 +144,14 @@ pub struct Limits {
     /// Usage is checked at least four times a second, so it can briefly exceed the limit. A node also caches an
     /// encoded copy of a message for each transport in use. These copies count towards no byte limit.
     pub logs_bytes: usize,
+    /// How many bytes the [map](crate::Topic::map) of one topic may have. An entry counts its key, its value as JSON,
+    /// and 64 bytes. Defaults to 4 MiB.
+    pub map_bytes: usize,
+    /// How many keys the map of one topic may have. A client loads at most 10,000, which is the default.
+    pub map_keys: usize,
     /// One budget for messages, for the journals of all nodes, and for snapshots that this node receives, at
-    /// least 64 MiB. It lowers `logs_bytes`, `sessions` and `keys` as far as needed: 1 GiB allows 205 MiB of messages,
-    /// 65,000 sessions and 419,000 keys. Sessions, keys and connections take memory beyond it. Defaults to none, so that each
+    /// least 64 MiB. It lowers `logs_bytes`, `sessions`, `keys` and the totals of maps as far as needed: 1 GiB allows 205 MiB of messages,
+    /// 65,000 sessions and 419,000 keys. Sessions, keys, maps and connections take memory beyond it. Defaults to none, so that each
     /// further node adds up to 32 MiB for its journal.
     ///
     /// The budget has four shares. The last two are used only when the node catches up, as after joining or a
@@ -196,6 +205,10 @@ pub struct Limits {
     /// are in use does the node refuse to publish to a new topic, or to let a session join one. A topic is
     /// removed when it has neither sessions nor messages. Defaults to 100,000.
     pub topics: usize,
+    /// How many bytes all maps may have together. Defaults to 64 MiB.
+    pub total_map_bytes: usize,
+    /// How many keys all maps may have together. Defaults to 100,000.
+    pub total_map_keys: usize,
     /// How long a message is kept for sessions that have not fetched it, from one second to a day. Defaults
     /// to five minutes.
     pub unread_for: Duration,
@@ -252,7 +265,14 @@ impl Limits {
             ..before.log
         };
         let Self { keys, logs_bytes, presence_grace, session_kept, sessions, topics, .. } = *self;
-        let before = proto::CoreLimits { log, presence_grace, ..*before };
+        let maps = MapLimits {
+            keys: self.map_keys,
+            bytes: self.map_bytes,
+            total_keys: self.total_map_keys,
+            total_bytes: self.total_map_bytes,
+            ..MapLimits::default()
+        };
+        let before = proto::CoreLimits { log, maps, presence_grace, ..*before };
         proto::CoreLimits { keys, logs_bytes, session_kept, sessions, topics, ..before }
             .within(self.memory_bytes)
     }
@@ -267,6 +287,8 @@ impl Default for Limits {
             idle_connection: IDLE_CONNECTION,
             keys: core.keys,
             logs_bytes: core.logs_bytes,
+            map_bytes: core.maps.bytes,
+            map_keys: core.maps.keys,
             memory_bytes: core.memory_bytes,
             parked_polls: PARKED_POLLS,
             partial_bytes: PARTIAL_BYTES,
@@ -278,6 +300,8 @@ impl Default for Limits {
             topic_bytes: core.log.bytes.get(),
             topic_messages: core.log.messages.get(),
             topics: core.topics,
+            total_map_bytes: core.maps.total_bytes,
+            total_map_keys: core.maps.total_keys,
             unread_for: core.log.unread_for,
         }
     }

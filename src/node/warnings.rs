@@ -23,6 +23,9 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// The kind of the warning about a store that does not work.
 const STORE: &str = "store";
 
+/// The kind of the warning about maps that are nearly full.
+const MAPS: &str = "maps";
+
 /// The kind of the warning about clients that are slowed.
 const OVERLOAD: &str = "overload";
 
@@ -34,7 +37,7 @@ pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
     LimitKind::ALL
         .iter()
         .map(|kind| kind.name())
-        .chain([OVERLOAD, STORE])
+        .chain([MAPS, OVERLOAD, STORE])
         .chain(Reachability::KINDS)
         .chain(members::WARNINGS)
         .chain(crate::cluster::LICENSE_WARNINGS)
@@ -103,7 +106,10 @@ fn conditions(hub: &Hub, settings: MemberSettings) -> impl Iterator<Item = (&'st
     let is_cut_off = hub.read(|core| core.is_cut_off(now));
     let of_peers = hub.join_status().reachability().warnings(is_cut_off, now);
     let of_load = overload(hub.load().figures()).map(|message| (OVERLOAD, message));
-    near.chain(of_peers).chain(members::warnings(hub, settings, now)).chain(of_load)
+    let of_maps = hub.read(|core| core.replica().maps().nearly_full());
+    let of_maps =
+        of_maps.map(|usage| (MAPS, format!("writes are refused at the limit, and {usage}")));
+    near.chain(of_maps).chain(of_peers).chain(members::warnings(hub, settings, now)).chain(of_load)
 }
 
 /// Returns the text of the warning about overload, if there is any.

@@ -27,6 +27,7 @@ mod lending;
 mod limits;
 mod links;
 mod management;
+mod maps;
 mod members;
 mod memberships;
 mod outcomes;
@@ -94,6 +95,7 @@ use crate::{
 use outputs::Queues;
 use restoration::Restoration;
 
+pub use maps::MapRefused;
 #[cfg(feature = "node")]
 pub(crate) use members::MemberFacts;
 pub use outputs::{CoreEvent, Ended, Outputs};
@@ -174,6 +176,7 @@ impl Core {
     pub fn new(id: NodeId, limits: CoreLimits) -> Self {
         let mut replica = Replica::new(id, limits.log);
         replica.keys.limit = limits.keys;
+        replica.maps.limits = limits.maps;
         Self {
             id,
             limits,
@@ -260,16 +263,7 @@ impl Core {
             }
             return Ok(id);
         }
-        let today = self.calendar.at(now).unwrap_or_default();
-        let time = match self.replica.topics().by_name(topic) {
-            Some(topic) => topic.log.next_time(today, self.id, now),
-            None => {
-                let dropped_topic = self.replica.topics().gone(topic);
-                let last_time = dropped_topic.map_or(Time::NONE, |gone| gone.last.time());
-                last_time.next(Duration::ZERO, today, self.id)
-            }
-        };
-        let message = time.stamp(message);
+        let message = self.next_time_in(topic, now).stamp(message);
         Ok(self.commit(Op::Published { topic: topic.clone(), to, message, cause }, now))
     }
 
@@ -439,6 +433,19 @@ impl Core {
     /// Returns the counts of what became of the messages that this node stored.
     pub fn accounting(&self) -> Accounting {
         self.replica.topics().accounting()
+    }
+
+    /// Returns the time for a new message, which follows that of the topic's last message.
+    fn next_time_in(&self, topic: &TopicName, now: Instant) -> Time {
+        let today = self.calendar.at(now).unwrap_or_default();
+        match self.replica.topics().by_name(topic) {
+            Some(topic) => topic.log.next_time(today, self.id, now),
+            None => {
+                let dropped_topic = self.replica.topics().gone(topic);
+                let last_time = dropped_topic.map_or(Time::NONE, |gone| gone.last.time());
+                last_time.next(Duration::ZERO, today, self.id)
+            }
+        }
     }
 
     /// Appends an operation to this node's journal, queues it for the disk and the peers, and applies it. Returns its

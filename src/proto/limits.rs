@@ -5,8 +5,9 @@ use std::{num::NonZeroUsize, time::Duration};
 use thiserror::Error;
 
 use super::{
-    Closures, Durability, LogLimits, Recipients, SessionState, SlowConsumers, TailLimits,
-    explain::flight_recorder::FlightLimits, log::published_keys, wire::MAX_MESSAGE_BYTES,
+    Closures, Durability, LogLimits, MapLimits, Recipients, SessionState, SlowConsumers,
+    TailLimits, explain::flight_recorder::FlightLimits, log::published_keys,
+    wire::MAX_MESSAGE_BYTES,
 };
 use crate::message::Message;
 
@@ -56,6 +57,8 @@ pub struct CoreLimits {
     pub topics: usize,
     /// The most keys of published messages. At the limit, the oldest one is evicted. Defaults to 655,360.
     pub keys: usize,
+    /// The limits of maps.
+    pub maps: MapLimits,
     /// The treatment of clients that read more slowly than messages are published. Defaults to a gap.
     pub slow_consumers: SlowConsumers,
     /// How many past events are remembered, so that deliveries can be explained.
@@ -79,6 +82,7 @@ impl Default for CoreLimits {
             sessions: 1_000_000,
             topics: 100_000,
             keys: published_keys::DEFAULT_LIMIT,
+            maps: MapLimits::default(),
             slow_consumers: SlowConsumers::default(),
             flight: FlightLimits::default(),
             at_once: const { NonZeroUsize::new(512).expect("not zero") },
@@ -94,7 +98,7 @@ impl CoreLimits {
     /// Otherwise a full cluster could accept no further node.
     ///
     /// Remembered keys of published messages are limited to a tenth of the budget, but the budget never lowers them
-    /// below `MIN_KEYS`. `None` means that there is no budget.
+    /// below `MIN_KEYS`. Maps are limited to a tenth too. `None` means that there is no budget.
     #[must_use]
     pub fn within(self, memory_bytes: Option<usize>) -> Self {
         let mut limits = Self { memory_bytes, ..self };
@@ -103,6 +107,7 @@ impl CoreLimits {
         if memory_bytes.is_some() {
             limits.sessions = self.sessions.min(for_sessions / SNAPSHOT_BYTES_PER_SESSION);
             limits.keys = self.keys.min((limits.share(10) / BYTES_PER_KEY).max(MIN_KEYS));
+            limits.maps = self.maps.within(limits.share(10));
         }
         limits
     }
@@ -124,7 +129,12 @@ impl CoreLimits {
 
     /// Returns how much memory an incoming snapshot may take, in bytes. It is enough for a cluster at these
     /// limits. A larger snapshot is refused.
-    pub(in crate::proto) fn snapshot_bytes(&self) -> usize {
+    pub(in crate::proto) fn whole_snapshot_bytes(&self) -> usize {
+        self.snapshot_bytes().saturating_add(self.maps.snapshot_bytes())
+    }
+
+    /// Returns the part of that memory which is for sessions and messages.
+    fn snapshot_bytes(&self) -> usize {
         let sessions = self.sessions.saturating_mul(SNAPSHOT_BYTES_PER_SESSION);
         sessions.saturating_add(self.logs_in_snapshot()).max(MIN_SNAPSHOT_BYTES).min(self.share(65))
     }

@@ -1,6 +1,6 @@
 //! The operations that a node writes into its journal. Every node applies them to its replica.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::{
     message::Message,
     proto::{
         CallOutcome, Choice, CloseReason, Detachment, Dismissal, Position, PushFacts, Recipients,
-        SessionState, Stamp,
+        SessionState, Stamp, wire::maps,
     },
 };
 
@@ -249,14 +249,26 @@ impl Op {
 
     /// Returns whether this operation may wait for the next batch to a peer that does not read its topic.
     ///
-    /// Messages, pushes and the records of handled pushes may wait. A push that is a client's answer to a question of
+    /// Messages, writes of maps, pushes and the records of handled pushes may wait. A push that is a client's answer to a question of
     /// the server may not, because the node that asked is waiting for it.
     pub(super) fn may_wait(&self) -> bool {
         match self {
             // The question may have been asked on any node.
             Self::Accepted { key, .. } | Self::AcceptedWith { key, .. } => key.answered().is_none(),
             Self::Published { .. } | Self::Handled { .. } | Self::HandledWith { .. } => true,
+            Self::RecordSet { name, .. } => maps::topic_in(name).is_some(),
             _ => false,
+        }
+    }
+
+    /// Returns the topic whose readers get this operation as a message.
+    pub(super) fn topic(&self) -> Option<Cow<'_, TopicName>> {
+        match self {
+            Self::Published { topic, .. } => Some(Cow::Borrowed(topic)),
+            Self::RecordSet { name, .. } => {
+                TopicName::parse(maps::topic_in(name)?).ok().map(Cow::Owned)
+            }
+            _ => None,
         }
     }
 

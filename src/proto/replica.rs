@@ -32,6 +32,7 @@ mod answers;
 mod apply;
 mod change;
 mod closes;
+mod maps;
 mod origins;
 pub(super) mod people;
 mod readers;
@@ -48,9 +49,9 @@ use std::{
 };
 
 use super::{
-    Attributes, Choice, CloseReason, Closed, Closures, Entry, Holder, Inbox, LogLimits, Membership,
-    Op, OpenPush, Position, Recipients, Records, SessionRecord, SessionState, SharedMap, Stamp,
-    Threshold, TopicKey, Topics,
+    Attributes, Choice, CloseReason, Closed, Closures, Entry, Holder, Inbox, LogLimits, Maps,
+    Membership, Op, OpenPush, Position, Recipients, Records, SessionRecord, SessionState,
+    SharedMap, Stamp, Threshold, TopicKey, Topics,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
     pushing::{
@@ -178,6 +179,8 @@ pub struct Replica {
     /// The deduplication keys of recently published messages.
     pub(super) keys: PublishedKeys,
     records: Records,
+    pub(super) maps: Maps,
+    map_checks: VecDeque<maps::MapCheck>,
     /// The last messages that were taken back.
     withdrawals: Withdrawals,
     /// The topics that are closed.
@@ -212,6 +215,8 @@ impl Replica {
             doubts: Doubts::default(),
             keys: PublishedKeys::default(),
             records: Records::default(),
+            maps: Maps::default(),
+            map_checks: VecDeque::new(),
             withdrawals: Withdrawals::default(),
             closures: Closures::default(),
             tombstone_order: VecDeque::new(),

@@ -26,6 +26,7 @@ mod frequent;
 mod hello;
 #[cfg(feature = "sim")]
 mod later;
+pub mod maps;
 mod part;
 #[cfg(any(feature = "client", feature = "node"))]
 #[cfg_attr(

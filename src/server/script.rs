@@ -136,6 +136,8 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/state.js"),
     include_str!("script/parts/state/reducers.js"),
     include_str!("script/parts/state/copy.js"),
+    include_str!("script/parts/state/map.js"),
+    include_str!("script/parts/answering.js"),
     include_str!("script/parts/http.js"),
     include_str!("script/parts/errors.js"),
     include_str!("script/parts/outbox.js"),

@@ -6,6 +6,8 @@ mod answers;
 #[cfg(feature = "sim")]
 mod apart;
 #[cfg(feature = "sim")]
+mod asking;
+#[cfg(feature = "sim")]
 mod call_keys;
 mod compiler;
 #[cfg(feature = "sim")]
@@ -19,6 +21,8 @@ mod listeners;
 mod local;
 #[cfg(feature = "sim")]
 mod lost_access;
+#[cfg(feature = "sim")]
+mod maps;
 #[cfg(feature = "sim")]
 mod private_events;
 #[cfg(feature = "sim")]

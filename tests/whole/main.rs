@@ -54,6 +54,8 @@ mod keys;
 mod licensed;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod lines;
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
+mod maps;
 mod net;
 #[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod ordinary;

@@ -143,6 +143,12 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for HandlerError {
         if let Some(refused) = error.downcast_ref::<JoinError>() {
             return Close::from(*refused).into();
         }
+        #[cfg(feature = "live")]
+        if let Some(refused) =
+            error.downcast_ref().and_then(crate::api::topic::map::MapError::for_client)
+        {
+            return refused;
+        }
         if let Some(invalid) = error.downcast_ref::<JsonError>() {
             return Self { close: invalid.clone().into(), origin: ErrorOrigin::Json };
         }

@@ -18,7 +18,7 @@ use crate::{
         questions::Unanswered,
     },
     id::{NodeId, PushKey, SessionId},
-    message::{Message, Refusal},
+    message::{Message, Refusal, question::Round},
     proto::{
         Level,
         wire::postman::{FromNode, Subscribed},
@@ -139,7 +139,7 @@ impl ClientMachine {
                 self.renewal.handle_accepted(expires, &mut self.dice, now);
             }
             FromNode::Message { id, topic, cause, message, ask: Some(ask), .. }
-                if self.answers_questions =>
+                if self.answers_questions || message.parse_json::<Round>().is_ok() =>
             {
                 let is_new = self.inbox.seen.record(&topic, id, cause);
                 if is_new {

@@ -75,6 +75,8 @@ pub(super) enum ReceivedChange<S, C> {
     /// A version, with its change and the hash of that. Without them, it only says that this version exists.
     Change(u64, Option<(C, u64)>),
     Loaded(Loaded<S>),
+    /// The new entries of a map, which has no versions.
+    Entries(S),
     /// An older page could not be loaded.
     NoPage,
     Gap,
@@ -382,6 +384,10 @@ impl<S: Clone, C> Follower<S, C> {
                     self.highest_version = self.highest_version.max(loaded.version);
                     self.pending_page = Some(loaded);
                 }
+            }
+            (ReceivedChange::Entries(state), _) => {
+                self.confirmed = state;
+                self.edits += 1;
             }
             (ReceivedChange::NoPage, _) => {
                 self.load = Load::NotNeeded;

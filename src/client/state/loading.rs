@@ -11,12 +11,13 @@ use tracing::debug;
 use super::{
     ANSWER_WITHIN,
     follower::{Loaded, Request},
+    map_copy::MapCopy,
 };
 use crate::{
     base::clock,
     client::{
-        channels::is_missing_channel, errors::SubscribeError, requests::HttpReader,
-        subscribing::Channel,
+        channels::is_missing_channel, connector::POSITION, errors::SubscribeError,
+        requests::HttpReader, subscribing::Channel,
     },
     message::{Refusal, refusal::code},
     proto::{
@@ -34,15 +35,19 @@ const BACKOFF: Backoff = Backoff::from_millis(125, 5_000);
 /// Loads a state's version over HTTP, and the state too unless its version is `known`. Retries until a node answers or
 /// refuses, or until no data has arrived for `within`.
 ///
-/// Passes each failure to `on_failure`, except a first quick one, which is normal when the client changes nodes.
+/// If the state is a map, also returns its entries. Passes each failure to `on_failure`, except a first quick one, which is normal when the client changes nodes.
 pub(super) async fn load<S: DeserializeOwned>(
     channel: &Channel,
     Request { known, rows }: Request,
     within: Duration,
     on_failure: impl Fn(Refusal),
-) -> Result<Loaded<S>, SubscribeError> {
+) -> Result<(Loaded<S>, Option<MapCopy>), SubscribeError> {
     let known = known.map_or_else(|| "none".to_owned(), |version| version.to_string());
+    let received = channel
+        .shared
+        .read(|machine| machine.channels.current_position(&channel.name, &machine.inbox.seen));
     let own = [
+        (POSITION, received),
         (ROWS_HEADER, Some(rows.header())),
         (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
         (STATE_HEADER, Some(known)),
@@ -73,10 +78,10 @@ pub(super) async fn load<S: DeserializeOwned>(
                     if rows.is_page() && !json["cursor"].is_string() {
                         return Err(refused("on this node, the state is no list"));
                     }
-                    let invalid = |error| refused(&format!("the state has another type: {error}"));
-                    let state =
-                        json.get("state").map(S::deserialize).transpose().map_err(invalid)?;
-                    return Ok(Loaded { version, state, start: json["start"].as_i64() });
+                    let state = json.get("state").map(parse_state).transpose()?;
+                    let map = MapCopy::of_load(&json);
+                    let version = if map.is_some() { 0 } else { version };
+                    return Ok((Loaded { version, state, start: json["start"].as_i64() }, map));
                 }
                 failure = answer.refusal.as_deref().cloned();
                 // A node has accepted the channel, so only another version of the application can lack it.
@@ -102,6 +107,12 @@ pub(super) async fn load<S: DeserializeOwned>(
         sleep(with_jitter(wait).min(left(&reader))).await;
     }
     Err(SubscribeError::Ended)
+}
+
+pub(super) fn parse_state<S: DeserializeOwned>(state: &Value) -> Result<S, SubscribeError> {
+    S::deserialize(state).map_err(|error| SubscribeError::Refused {
+        reason: format!("the state has another type: {error}"),
+    })
 }
 
 /// Describes a failed load for which no node has given a code.

@@ -31,6 +31,8 @@ impl Client {
     /// Loads the shared state of a channel, and keeps a copy up to date. Add a [reducer](Follow::reduce) for each kind
     /// of change, and await the result. After a change without a reducer, the client loads the state again.
     ///
+    /// A channel's map needs no reducers. Its state is any type that reads a JSON object, such as a `BTreeMap`.
+    ///
     /// # Examples
     ///
     /// ```no_run
@@ -266,10 +268,7 @@ impl<S: Clone> LiveState<S> {
         let shown = shown.unwrap_or(NamedChange { name: "", data: Value::Null });
         let number = inner.follower.lock().add_own_change(shown);
         inner.wake_task.notify_one();
-        let record_version = |version| {
-            inner.follower.lock().handle_answer(number, version, clock::now());
-            inner.wake_task.notify_one();
-        };
+        let record_version = |version| inner.record_answer(number, version);
         // Without a version, the change is taken back. This has no effect once a version is recorded.
         let _take_back = OnDrop::new(|| record_version(None));
         let answer = self
@@ -278,7 +277,8 @@ impl<S: Clone> LiveState<S> {
             .ask(permit, envelope, InNewSession::NeverRunsAgain, deadline)
             .await?;
         let answer = answer.unwrap_or_else(|| Message::text("null"));
-        let version = answer.parse_json::<Value>()?["version"].as_u64();
+        let version =
+            answer.parse_json::<Value>()?["version"].as_u64().filter(|_| inner.map.is_none());
         record_version(version);
         let data = match ignored_answer() {
             Some(data) => data,

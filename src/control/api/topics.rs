@@ -1,5 +1,6 @@
 //! Topics: their messages, their readers, and what operators do with them.
 
+mod maps;
 mod streams;
 
 use axum::{
@@ -46,6 +47,7 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
         .routes(routes!(schedules))
         .routes(routes!(cancel))
         .routes(routes!(subscriptions))
+        .merge(maps::routes())
         .merge(streams::routes())
 }
 

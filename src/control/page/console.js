@@ -9,6 +9,7 @@ import { spoken } from "./events.js";
 import { ago, number, short } from "./format.js";
 import { licence } from "./views/licence.js";
 import { begin, end, live, watch } from "./live.js";
+import { map, maps } from "./views/maps.js";
 import { messages } from "./views/messages.js";
 import { node, nodes } from "./views/nodes.js";
 import { overview } from "./views/overview.js";
@@ -28,6 +29,7 @@ const PAGES = [
   { key: "sessions", name: "Sessions", keys: "g s", all: sessions, one: session, count: () => live.cluster?.sessions },
   { key: "users", name: "Users", keys: "g u", all: users, one: user },
   { key: "calls", name: "Calls", keys: "g h", all: calls },
+  { key: "maps", name: "Maps", keys: "g v", all: maps, one: map },
   { key: "streams", name: "Streams", keys: "g r", all: streams, one: stream },
   { key: "messages", name: "Messages", keys: "g m", all: messages, one: messages },
   { key: "statistics", name: "Statistics", keys: "g c", all: statistics },

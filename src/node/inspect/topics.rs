@@ -2,6 +2,8 @@
 
 #[cfg(feature = "control")]
 mod details;
+#[cfg(feature = "control")]
+mod maps;
 
 use std::{num::NonZeroUsize, ops::Bound, sync::Arc, time::Instant};
 

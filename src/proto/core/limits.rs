@@ -20,6 +20,7 @@ impl Core {
     pub fn set_limits(&mut self, limits: CoreLimits, now: Instant) {
         self.limits = CoreLimits { tail: self.limits.tail, ..limits };
         self.replica.keys.limit = limits.keys;
+        self.replica.maps.limits = limits.maps;
         for topic in self.replica.topics_mut().set_limits(limits.log) {
             self.wake_readers(topic);
         }

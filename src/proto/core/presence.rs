@@ -7,10 +7,22 @@ use std::{collections::BTreeSet, time::Instant};
 use super::{Core, Refused};
 use crate::{
     id::{Principal, SessionId, TopicName},
-    proto::{Audience, AudienceKey, Op, Person},
+    proto::{Audience, AudienceKey, Op, Person, Presence},
 };
 
 impl Core {
+    /// Returns the sessions, on any node, whose clients are connected and have `topic` as a channel. Only exosphere's own
+    /// clients have channels.
+    pub fn connected_subscribers(&self, topic: &TopicName) -> Vec<SessionId> {
+        let Some(topic) = self.replica.topics().by_name(topic) else { return Vec::new() };
+        let is_connected = |id| {
+            self.replica.session(id).is_some_and(|session| session.presence == Presence::Attached)
+        };
+        let subscribers =
+            topic.members.iter().filter(|(id, member)| member.is_channel() && is_connected(**id));
+        subscribers.map(|(id, _)| *id).collect()
+    }
+
     /// Returns the key of the audience of a topic, or of the whole cluster, to be used until
     /// [`leave_audience`](Self::leave_audience). The first caller waits until it is built from the replica.
     pub fn enter_audience(&mut self, topic: Option<&TopicName>, now: Instant) -> AudienceKey {

@@ -75,7 +75,7 @@ impl Core {
         now: Instant,
     ) {
         let restoring_bytes = self.restoring.as_ref().map_or(0, |restoration| restoration.bytes);
-        let limit_bytes = self.limits.snapshot_bytes().saturating_sub(restoring_bytes);
+        let limit_bytes = self.limits.whole_snapshot_bytes().saturating_sub(restoring_bytes);
         let is_complete = self.peers.handle_part(peer, number, index, part, limit_bytes, now);
         if is_complete {
             self.begin_restoration(now);

@@ -153,6 +153,7 @@ impl Core {
         self.enforce_limits(&stable, now);
         self.check_exclusives(now);
         self.replica.sweep_tombstones(now);
+        self.sweep_maps(now);
         self.replica.keys.forget(self.limits.steps_at_once(), now);
         let lacks_operations = self.peers.pull_missing(&self.replica, now);
         if self.sweeps.take_repeat(now) {

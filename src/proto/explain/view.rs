@@ -182,7 +182,7 @@ impl<'a> View<'a> {
         let peer_limits = self.peers.iter().flat_map(|(peer, peer_state)| {
             let snapshot = peer_state.arriving.as_ref();
             let arriving = snapshot.map(|snapshot| {
-                NearLimit::new(LimitKind::SnapshotIn, snapshot.bytes, limits.snapshot_bytes())
+                NearLimit::new(LimitKind::SnapshotIn, snapshot.bytes, limits.whole_snapshot_bytes())
             });
             let refused = peer_state.offer.as_ref().filter(|offer| {
                 offer.refused >= REFUSED && !offer.is_within(&peer_state.have, self.replica)

@@ -6,14 +6,18 @@
 
 use std::{sync::Arc, time::Instant};
 
-use super::{Change, KnownSession, MAX_EARLY, Replica, people::People};
+use super::{Change, KnownSession, MAX_EARLY, Replica, maps::MapCheck, people::People};
 use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
         Attribute, Attributes, CloseReason, Closed, Closure, Membership, Op, OpenPush, Position,
         Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, Threshold,
-        TopicKey, Topics, duties::reader_record::ReaderRecord, pushing::outcomes::KeptAnswer,
+        TopicKey, Topics,
+        duties::reader_record::ReaderRecord,
+        maps::Write,
+        pushing::outcomes::KeptAnswer,
         replication::records::RECHECK,
+        wire::maps::{EntryName, WriteNumber},
     },
 };
 
@@ -85,10 +89,7 @@ impl Replica {
             }
             Op::OutcomesConfirmed(sessions) => self.apply_confirmed_outcomes(&sessions),
             Op::RecordSet { name, number, value } => {
-                if name.starts_with(RECHECK) {
-                    self.changes.push_back(Change::Rechecked { record: Arc::clone(&name) });
-                }
-                self.apply_record(&name, Record { number, by: id, since: now, value });
+                self.apply_record_set(&name, Record { number, by: id, since: now, value }, now);
             }
             Op::Dismissed(dismissal) => {
                 self.changes.push_back(Change::Dismissed { dismissal, by: id.origin });
@@ -125,6 +126,21 @@ impl Replica {
         if by.origin != own && known.session.claim.node == own {
             self.changes.push_back(Change::RunEnded(session));
         }
+    }
+
+    /// Applies an operation that sets a record. The record's name says what it stands for.
+    fn apply_record_set(&mut self, name: &Arc<str>, record: Record, now: Instant) {
+        if let Some(name) = EntryName::parse(name) {
+            return self.apply_map_write(&name, record, now);
+        }
+        if let Some((name, by, view)) = EntryName::parse_check(name) {
+            let write = Write { name, number: WriteNumber(record.number), by };
+            return self.map_checks.push_back(MapCheck { write, view, since: now });
+        }
+        if name.starts_with(RECHECK) {
+            self.changes.push_back(Change::Rechecked { record: Arc::clone(name) });
+        }
+        self.apply_record(name, record);
     }
 
     /// Merges a version of the replicated record `name`, and queues a change if the record has changed. For the record

@@ -14,14 +14,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Change, Replica, origins::Retirements};
+use super::{Change, Replica, maps::MapMerge, origins::Retirements};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
         Dismissal, Entry, InboxMemory, OpenPush, Position, Record, Records, SessionState, Time,
         log::published_keys::KEPT_FOR,
-        replication::records::{RECHECK, RESUMED},
-        wire::SnapshotPart,
+        replication::records::{Marker, RECHECK, RESUMED},
+        wire::{SnapshotPart, maps::EntryName},
     },
 };
 
@@ -40,6 +40,7 @@ pub(in crate::proto) struct SnapshotMerge {
     inbox: Option<(SessionId, InboxMemory, Vec<OpenPush>)>,
     /// The records in the parts that were merged so far.
     records: BTreeSet<Arc<str>>,
+    maps: MapMerge,
     /// The effects of the decisions that the snapshot replaces. They follow once all sessions are known.
     missed: Vec<Change>,
 }
@@ -92,6 +93,7 @@ impl Replica {
             named,
             inbox,
             records,
+            maps: MapMerge::new(&self.maps),
             missed: Vec::new(),
         })
     }
@@ -108,12 +110,18 @@ impl Replica {
         while merged < at_most || restoring.is_within_session() {
             let Some(part) = restoring.parts.next() else {
                 self.merge_inbox(restoring, now);
-                self.finish_restore(restoring, now);
-                return true;
+                let is_done = self.try_finish_maps(restoring, at_most);
+                if is_done {
+                    self.finish_restore(restoring, now);
+                }
+                return is_done;
             };
             if matches!(part, SnapshotPart::Record { .. }) {
                 self.merge_inbox(restoring, now); // The part may concern the last session's pushes.
                 self.merge_suspended(&part, &restoring.news, now);
+            }
+            if let Some(value) = Marker::Maps.value_in(&part) {
+                self.maps.merge_marker(value, now);
             }
             self.merge_part(restoring, part, now);
             merged += 1;
@@ -171,7 +179,11 @@ impl Replica {
             }
             SnapshotPart::Record { name, number, by, age, value } => {
                 let since = now.checked_sub(age).unwrap_or(now);
-                self.merge_record(restoring, &name, Record { number, by, since, value });
+                let record = Record { number, by, since, value };
+                if let Some(name) = EntryName::parse(&name) {
+                    return self.merge_map_record(restoring, &name, record, now);
+                }
+                self.merge_record(restoring, &name, record);
                 restoring.records.insert(name);
             }
             SnapshotPart::Closure { topic, closure } => self.apply_closure(&topic, closure),
@@ -202,17 +214,42 @@ impl Replica {
             }
             self.records.forgotten_decisions.merge(&forgotten);
         }
-        let origin = record.by.origin;
-        let was_retired = self.is_retired(origin) && !restoring.retired.done.contains(&origin);
-        let is_known = knew(&self.known, was_retired, record.by);
+        let is_known = self.knew_before(restoring, record.by);
         // A known record that this node lacks was removed since. Its tombstone may be gone.
         if name.is_empty() || is_known && !self.records.contains(name) {
             return;
         }
         if !is_known {
-            restoring.missed.extend(decision_of(name, origin));
+            restoring.missed.extend(decision_of(name, record.by.origin));
         }
         self.apply_record(name, record);
+    }
+
+    fn merge_map_record(
+        &mut self,
+        restoring: &mut SnapshotMerge,
+        name: &EntryName,
+        record: Record,
+        now: Instant,
+    ) {
+        let is_known = self.knew_before(restoring, record.by);
+        let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
+        restoring.maps.merge(&mut self.maps, (name, record), is_known, sender_knew, now);
+    }
+
+    /// Compares some more of this node's own entries with those of the snapshot. Returns true if none is left.
+    fn try_finish_maps(&mut self, restoring: &mut SnapshotMerge, at_most: usize) -> bool {
+        let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
+        // Earlier versions send no records, not even the unnamed marker record.
+        restoring.records.is_empty()
+            || restoring.maps.try_finish(&mut self.maps, sender_knew, at_most)
+    }
+
+    /// Returns whether this node knew an operation before it began to merge a snapshot.
+    fn knew_before(&self, restoring: &SnapshotMerge, id: MessageId) -> bool {
+        let was_retired =
+            self.is_retired(id.origin) && !restoring.retired.done.contains(&id.origin);
+        knew(&self.known, was_retired, id)
     }
 
     /// Returns whether a message of a snapshot is new here: this node has not applied it, and does not keep it as a
@@ -245,9 +282,7 @@ impl Replica {
         self.drop_absent(&named, &restoring.view, now);
         if !restoring.records.is_empty() {
             // Earlier versions send no records, not even the unnamed marker record.
-            let retired = &restoring.retired.by_sender;
-            let sender_knew =
-                |by: MessageId| knew(&restoring.view, retired.contains(&by.origin), by);
+            let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
             let gone = self.records.drop_absent(&restoring.records, sender_knew);
             self.changes.extend(gone.into_iter().map(Change::RecordSet));
         }
@@ -409,6 +444,13 @@ fn decision_of(name: &str, by: NodeId) -> Option<Change> {
         None => {
             Dismissal::from_record_name(name).map(|dismissal| Change::Dismissed { dismissal, by })
         }
+    }
+}
+
+impl Retirements {
+    /// Returns whether the snapshot's sender, which was at the position `view`, knew an operation.
+    fn sender_knew(&self, view: &Position, id: MessageId) -> bool {
+        knew(view, self.by_sender.contains(&id.origin), id)
     }
 }
 

@@ -51,6 +51,13 @@ pub struct Record {
 }
 
 impl Record {
+    /// Returns this record as a part of a snapshot. Without `now`, its age is zero.
+    pub(in crate::proto) fn into_part(self, name: Arc<str>, now: Option<Instant>) -> SnapshotPart {
+        let Self { number, by, since, value } = self;
+        let age = now.map_or(Duration::ZERO, |now| now.saturating_duration_since(since));
+        SnapshotPart::Record { name, number, by, age, value }
+    }
+
     /// Returns the sort key that decides between two values of a record. The higher key wins.
     pub(in crate::proto) fn rank(&self) -> (u64, NodeId) {
         (self.number, self.by.origin)
@@ -299,6 +306,8 @@ pub(in crate::proto) enum Marker {
     Doubt = 2,
     /// The frame of an operation that waits for its session.
     EarlyOperation = 3,
+    /// The highest numbers that [`Maps`](crate::proto::Maps) have known and forgotten.
+    Maps = 4,
 }
 
 impl Marker {

@@ -7,6 +7,7 @@
 //! - the sessions that were closed recently;
 //! - the operations that count as applied, but have had no effect yet;
 //! - the kept messages of every origin that the receiver lacks;
+//! - the entries of all maps;
 //! - which messages topics have lost, which were withdrawn, and which topics are closed.
 //!
 //! A snapshot's `view` is the position that covers all operations which its sender knew.
@@ -20,7 +21,7 @@
 //! # Cost with a million sessions
 //!
 //! A snapshot shows one instant. Making it visits each topic and message, but no session. It shares
-//! sessions, memberships and messages with the replica, which copies those that change in the
+//! sessions, memberships, messages and maps with the replica, which copies those that change in the
 //! meantime. Parts are encoded only when they are asked for. So neither a peer nor the disk keeps
 //! the node busy for long, and no encoded part has to be kept.
 
@@ -35,7 +36,7 @@ use super::records::Marker;
 use crate::{
     id::{SessionId, TopicName},
     proto::{
-        Entry, Membership, Position, Replica, Threshold,
+        Entry, Membership, Position, Record, Replica, Threshold,
         replica::KnownSession,
         tools::shared_map::Frozen,
         wire::{Encoded, SnapshotPart},
@@ -58,6 +59,7 @@ pub struct Snapshot {
     logs: VecDeque<Log>,
     /// How many messages are still to come.
     messages_left: usize,
+    maps: Frozen<Arc<str>, Record>,
     trailing_parts: vec::IntoIter<SnapshotPart>,
 }
 
@@ -115,6 +117,7 @@ impl Snapshot {
             closed_session_parts: replica.closed_parts(have).into_iter(),
             logs: logs.into(),
             messages_left: messages,
+            maps: replica.maps().freeze(),
             trailing_parts: trailing_parts(replica, now).into_iter(),
         }
     }
@@ -128,10 +131,11 @@ impl Snapshot {
             + self.closed_session_parts.len()
             + logs
             + self.messages_left
+            + self.maps.len()
             + self.trailing_parts.len()
     }
 
-    /// Returns the next part. Open sessions come first, then closed sessions, then logs, then the trailing parts.
+    /// Returns the next part. Open sessions come first, then closed sessions, logs, maps and the trailing parts.
     fn next_part(&mut self) -> Option<SnapshotPart> {
         if self.next.is_empty()
             && let Some((_, known)) = self.sessions.next()
@@ -139,7 +143,13 @@ impl Snapshot {
             self.begin_session(&known);
         }
         let part = self.next.pop_front().or_else(|| self.closed_session_parts.next());
-        part.or_else(|| self.next_log_part()).or_else(|| self.trailing_parts.next())
+        let part = part.or_else(|| self.next_log_part()).or_else(|| self.next_map_part());
+        part.or_else(|| self.trailing_parts.next())
+    }
+
+    fn next_map_part(&mut self) -> Option<SnapshotPart> {
+        let (name, record) = self.maps.next()?;
+        Some(record.into_part(name, self.made_at))
     }
 
     /// Queues the parts of one session: the session with its memberships, its inbox, and its open pushes.
@@ -243,13 +253,8 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
     let closures = replica.closures().iter();
     let closures =
         closures.map(|(topic, closure)| SnapshotPart::Closure { topic: topic.clone(), closure });
-    let records = replica.records().iter().map(|(name, record)| SnapshotPart::Record {
-        name: Arc::clone(name),
-        number: record.number,
-        by: record.by,
-        age: now.map_or(Duration::ZERO, |now| now.saturating_duration_since(record.since)),
-        value: record.value.clone(),
-    });
+    let records = replica.records().iter();
+    let records = records.map(|(name, record)| record.clone().into_part(Arc::clone(name), now));
     let mark = Marker::Origins.part(replica.encode_origins());
     let end = SnapshotPart::End { view: replica.known().clone() };
     lost.chain(passed)
@@ -259,6 +264,7 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
         .chain(key_parts(replica, now))
         .chain(records)
         .chain(replica.records().forgotten_part())
+        .chain(replica.maps().marker())
         .chain(replica.suspended_parts())
         .chain([mark, end])
         .collect()

@@ -45,7 +45,7 @@ impl<K, V> Default for SharedMap<K, V> {
     }
 }
 
-impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
+impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.len
@@ -132,7 +132,7 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
             (chunk, Err(at)) => (chunk, at),
         };
         if self.chunks.is_empty() {
-            self.chunks = vec![Chunk { from: key, entries: Arc::default() }];
+            self.chunks = vec![Chunk { from: key.clone(), entries: Arc::default() }];
         }
         self.len += 1;
         let entries = self.entries_mut(chunk);
@@ -142,7 +142,8 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
         entries.insert(at, (key, make()));
         if entries.len() == CHUNK_ENTRIES {
             let upper = entries.split_off(CHUNK_ENTRIES / 2);
-            self.chunks.insert(chunk + 1, Chunk { from: upper[0].0, entries: Arc::new(upper) });
+            self.chunks
+                .insert(chunk + 1, Chunk { from: upper[0].0.clone(), entries: Arc::new(upper) });
             if at >= CHUNK_ENTRIES / 2 {
                 chunk += 1;
                 at -= CHUNK_ENTRIES / 2;
@@ -198,6 +199,18 @@ impl<K: Copy + Ord, V: Clone> SharedMap<K, V> {
 
     fn entries_mut(&mut self, chunk: usize) -> &mut Vec<(K, V)> {
         Arc::make_mut(&mut self.chunks[chunk].entries)
+    }
+}
+
+impl<V: Clone> SharedMap<Arc<str>, V> {
+    /// Returns a copy that has all keys with this `prefix`, and some of their neighbours.
+    pub(in crate::proto) fn part_with_prefix(&self, prefix: &Arc<str>) -> Self {
+        let mut later = self.chunks[self.find(prefix).0..].iter();
+        let first = later.next();
+        let rest = later.take_while(|chunk| chunk.from.starts_with(&**prefix));
+        let chunks: Vec<_> = first.into_iter().chain(rest).cloned().collect();
+        let len = chunks.iter().map(|chunk| chunk.entries.len()).sum();
+        Self { chunks, len, last_found: LastFound::default() }
     }
 }
 

@@ -102,6 +102,14 @@ impl Server {
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
         let reader = self.admit_reader(Some(session), &permit, name).await?;
+        if self.hub.gate().channels.has_map(reader.topic()) {
+            history::state::catch_up_with_map(
+                &self.hub,
+                requester.head(),
+                negotiation.position.as_ref(),
+            )
+            .await?;
+        }
         let response =
             history::state::answer(&self.hub, session, path, &reader, load_request).await?;
         // The state may contain what was written after the user's removal.

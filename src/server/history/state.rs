@@ -12,11 +12,14 @@ use crate::{
         shared_state::{ClientLoader, LoadRequest},
     },
     id::{SessionId, TopicName},
-    proto::wire::{
-        channels::STATE_HEADER,
-        rows::{ROWS_HEADER, Rows},
+    proto::{
+        Position,
+        wire::{
+            channels::{SEEN_HEADER, STATE_HEADER},
+            rows::{ROWS_HEADER, Rows},
+        },
     },
-    server::{Body, Parameters, http::responses},
+    server::{Body, Parameters, attaching, http::responses},
 };
 
 /// Parses a request for a shared state: the version that the client has, and the rows that it wants. Returns `None` for
@@ -36,6 +39,27 @@ pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<LoadRequest, Resp
         )
     };
     Some(rows.map(|rows| LoadRequest { known, rows }).ok_or_else(invalid))
+}
+
+/// Waits until this node has the writes that a client has received of a map. Returns an error response if it lags.
+///
+/// The client names its `position`, and the messages that it has seen since.
+pub(in crate::server) async fn catch_up_with_map(
+    hub: &Hub,
+    parts: &Parts,
+    position: Option<&Position>,
+) -> Result<(), Response<Body>> {
+    let mut position = position.cloned().unwrap_or_default();
+    let parameters = Parameters::new(&parts.uri, &parts.headers);
+    let seen = parameters.get(SEEN_HEADER, Position::MAX_TOKEN_CHARS).unwrap_or_default();
+    for id in seen.split(',').filter_map(|id| id.parse().ok()) {
+        position.pass(id);
+    }
+    attaching::catch_up_with(hub, hub.tasks(), &position).await;
+    if hub.read(|core| attaching::has_reached(core, &position)) {
+        return Ok(());
+    }
+    Err(responses::error(StatusCode::SERVICE_UNAVAILABLE, "this node is catching up with the map"))
 }
 
 pub(in crate::server) fn no_session() -> Response<Body> {

@@ -62,6 +62,13 @@ export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out, Who =
   /** Resolves once the channel is subscribed or `unsubscribe` is called. Rejects with a `Refusal` if it is refused. */
   readonly ready: Promise<void>;
   /**
+   * Answers a question that the server asks this user with `User::ask`. Only the channel `@me` gets questions. If
+   * `answer` throws, the server gets its reason. Returns a function that removes it, as `unsubscribe` does.
+   *
+   * `id` is the same if the asking handler runs again. The client then repeats its answer by itself.
+   */
+  answer<Data = any>(name: string, answer: (data: Data, info: { id: string }) => unknown): () => void;
+  /**
    * Reads older messages. Each call returns the page before what this channel has so far, unless `before` says
    * otherwise.
    */
@@ -117,7 +124,7 @@ export class Refusal extends Error {
   temporary?: boolean;
   /**
    * What a page can switch on: the application's own code, or `refused`, `forbidden`, `unauthorized`, `not_found`,
-   * `unknown_event`, `invalid_data`, `too_large`, `too_many_channels`, `key_reused`, `rate_limited`, `internal` or
+   * `unknown_event`, `invalid_data`, `too_large`, `too_many_channels`, `key_reused`, `map_full`, `rate_limited`, `internal` or
    * `unavailable`.
    */
   code?: string;
@@ -161,8 +168,10 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
     options?: StateOptions<Value>,
   ): SharedState<Value, Change>;
   /**
-   * Loads the state of a channel that has a `load`, and follows it. The reducers get each change in the order of the
-   * versions. If a change is missing, the client loads again. `T` is the channel's `Table`.
+   * Loads the state of a channel that has a `map` or a `load`, and follows it. `T` is the channel's `Table`.
+   *
+   * A map is an object with its entries, and its version is always 0. It needs reducers only for pending changes. With a
+   * `load`, the reducers get each change in the order of the versions. If one is missing, the client loads again.
    */
   follow<Value = any, T = unknown>(
     topic: string,

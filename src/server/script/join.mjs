@@ -28,6 +28,8 @@ const PARTS = [
   "state",
   "state/reducers",
   "state/copy",
+  "state/map",
+  "answering",
   "http",
   "errors",
   "outbox",

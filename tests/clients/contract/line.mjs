@@ -21,7 +21,7 @@ export class Line {
   requests = [];
   /** All that the node has sent. */
   downloaded = "";
-  /** @type {(kind: Kind, path: string) => string | void} May return a status and headers, to answer in the node's place. */
+  /** @type {(kind: Kind, path: string) => string | { head: string, body: string } | void} May return a status and headers, also with a body, to answer in the node's place. */
   intercept = () => {};
   #isDown = false;
   #freeAt = { up: 0, down: 0 };
@@ -93,8 +93,9 @@ export class Line {
     const kind = kindOf(head);
     this.requests.push({ kind, head, at: performance.now() });
     const answer = this.intercept(kind, path);
+    const body = answer?.body ?? "";
     if (answer === HANG) this.#hanging.add(near);
-    else if (answer) near.end(`HTTP/1.1 ${answer}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n`);
+    else if (answer) near.end(`HTTP/1.1 ${answer.head ?? answer}\r\nContent-Length: ${body.length}\r\nConnection: close\r\n\r\n${body}`);
   }
 }
 

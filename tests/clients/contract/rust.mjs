@@ -57,6 +57,11 @@ export function openRust(program, options, report) {
       const holder = await call("board", { text: topic });
       return { items: () => call("board items", { holder }), change: (text, data) => call("board change", { holder, text, data }) };
     },
+    async map(topic) {
+      const holder = await call("map", { text: topic });
+      return { entries: () => call("map entries", { holder }), set: (key, text) => call("map set", { holder, data: [key, text] }) };
+    },
+    answer: () => call("answer"),
     async follow(topic) {
       const holder = await call("follow", { text: topic });
       return {

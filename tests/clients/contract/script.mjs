@@ -69,6 +69,20 @@ export function openScript({ urls, transport, tokenFile, ...more }, report) {
       await board.ready;
       return { items: async () => board.state, change: (name, data) => board.change(name, data) };
     },
+    async map(topic) {
+      const map = client.follow(topic, { set: (entries, [key]) => ({ ...entries, [key]: "pending" }) });
+      await map.ready;
+      return { entries: async () => map.state, set: (key, text) => map.change("set", [key, text]) };
+    },
+    answer() {
+      const me = client.subscribe("@me");
+      me.answer("shout", (text) => {
+        report("asked", text);
+        if (text === "rude") throw new Error("not that");
+        return text.toUpperCase();
+      });
+      return me.ready;
+    },
     async follow(topic) {
       const list = client.follow(topic, add);
       await list.ready;

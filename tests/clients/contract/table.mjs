@@ -6,6 +6,7 @@ import { sleep, within } from "../support/clients.mjs";
 import { CALLS } from "./calls.mjs";
 import { allPages, carried, commit, movesOn, outcome, passesOnce, REQUESTS, startWithPublicUrl, staysAway, TEXTS } from "./checks.mjs";
 import { HANG, Line } from "./line.mjs";
+import { MAPS, MAPS_ON_LINES } from "./maps.mjs";
 import { unique } from "./scene.mjs";
 
 /** @typedef {import("./scene.mjs").Scene} Scene */
@@ -71,6 +72,7 @@ const DELAYS = {
  */
 export const STEPS = {
   ...CALLS,
+  ...MAPS,
 
   async "pushes come back once and in order, through a cut"(scene, client) {
     const channel = await client.subscribe(await scene.room());
@@ -513,6 +515,8 @@ export const CLUSTERS = {
  * @type {Rows}
  */
 export const LINES = {
+  ...MAPS_ON_LINES,
+
   "a state of 2 MiB passes a slow line once": (scene, client) => passesOnce(scene, "down", 2 * MIB, async () => {
     const item = noise(2 * MIB);
     await scene.sees((await client.follow(scene.list(item))).items, [item]);

@@ -7,7 +7,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     fmt::Debug,
     fs,
     future::poll_fn,
@@ -28,6 +28,8 @@ use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
 const SAID: live::Event<String> = live::Event::new("said");
 const ADDED: live::Event<String> = live::Event::new("added");
+const SET: live::Event<(String, String)> = live::Event::new("set");
+const SHOUT: live::asking::Question<String, String> = live::asking::Question::new("shout");
 
 type Outcome = Result<Value, String>;
 
@@ -37,6 +39,7 @@ struct Puppet {
     states: RefCell<HashMap<u64, SharedState<Vec<String>, String>>>,
     listeners: RefCell<HashMap<u64, Listener<String>>>,
     boards: RefCell<HashMap<u64, LiveState<Vec<String>>>>,
+    maps: RefCell<HashMap<u64, LiveState<BTreeMap<String, String>>>>,
     /// How often the task has looked for an event.
     wakes: Cell<u64>,
 }
@@ -125,6 +128,23 @@ impl Puppet {
                 })
             }
             "join" | "board" => self.begin_by_name(client, id, &call),
+            "map" => {
+                let show =
+                    |map: &mut BTreeMap<_, _>, (key, _)| _ = map.insert(key, "pending".to_owned());
+                let following = client.shared_state(&text).reduce(SET, show);
+                Box::pin(async move {
+                    let map = following.await.map_err(describe)?;
+                    self.maps.borrow_mut().insert(id, map);
+                    Ok(json!(id))
+                })
+            }
+            "answer" => {
+                let answering = |me: Channel| me.answer(SHOUT, shout);
+                let subscribing = client.subscribe("@me");
+                Box::pin(
+                    async move { subscribing.await.map(answering).map(nothing).map_err(describe) },
+                )
+            }
             "renew" => {
                 client.renew();
                 Box::pin(client.connected().map(nothing).map(Ok))
@@ -203,6 +223,7 @@ impl Puppet {
     async fn call_by_name(&self, holder: u64, call: Value, name: String) -> Outcome {
         let channel = || self.channels.borrow()[&holder].clone();
         let board = || self.boards.borrow()[&holder].clone();
+        let map = || self.maps.borrow()[&holder].clone();
         let data = &call["data"];
         match call["name"].as_str().unwrap() {
             "listen" => {
@@ -214,6 +235,8 @@ impl Puppet {
                 None => channel().call(&name, data).await,
             })),
             "call fleeting" => channel().call_fleeting(&name, data).map(nothing).map_err(describe),
+            "map entries" => Ok(json!(map().state())),
+            "map set" => map().change::<()>("set", data).await.map(nothing).map_err(describe),
             "board items" => Ok(json!(board().state())),
             "board change" => {
                 let committed = board().change::<Value>(&name, data).await.map_err(describe)?;
@@ -222,6 +245,11 @@ impl Puppet {
             name => panic!("a channel or state has no call {name}"),
         }
     }
+}
+
+async fn shout(text: String, _id: String) -> Result<String, String> {
+    println!("{}", json!({"event": "asked", "text": text}));
+    if text == "rude" { Err("not that".to_owned()) } else { Ok(text.to_uppercase()) }
 }
 
 /// Prints what a listener hears, and then why it has ended.

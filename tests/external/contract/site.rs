@@ -11,7 +11,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
-use std::{fs, io::Write};
+use std::{fs, io::Write, time::Duration};
 
 use axum::{
     Router,
@@ -21,12 +21,13 @@ use axum::{
 use bytes::Bytes;
 use exosphere::{
     Access, Close, CloseCode, History, Message, Node, Principal, Refusal, Session, Versioned,
-    live::{Allow, App, Changed, Channel, Data, Event, Result, Topic, refuse},
+    live::{Allow, App, Changed, Channel, Data, Event, Result, Topic, asking::Question, refuse},
 };
 use http::{Response, header::RETRY_AFTER, request::Parts};
 
 const SAID: Event<String> = Event::new("said");
 const ADDED: Event<String> = Event::new("added");
+const SHOUT: Question<String, String> = Question::new("shout");
 
 #[tokio::main(worker_threads = 4)]
 async fn main() {
@@ -55,6 +56,8 @@ async fn main() {
         .route("/publish/{*topic}", post(publish))
         .route("/remove/{*topic}", post(remove))
         .route("/tell/{user}", post(tell))
+        .route("/ask/{user}/{ms}", post(ask))
+        .route("/write/{id}", post(write))
         .fallback_service(node.service())
         .with_state(node.clone());
     let server = node.listen("127.0.0.1:0").unwrap();
@@ -73,6 +76,18 @@ fn app() -> App {
     App::new()
         .channel("/chat/{id}", chat.history(History::default()))
         .channel("/board/{id}", Channel::new(member).load(load).on("add", add))
+        .channel("/map/{id}", Channel::new(member).map().on("set", set))
+}
+
+/// Sets a key to a text. The empty text removes it.
+async fn set(topic: Topic, Data((key, text)): Data<(String, String)>) -> Result {
+    let receipt = match &*text {
+        "rude" => return refuse("rude", "Mind your language."),
+        "" => topic.map::<String>().remove(key).await?,
+        _ => topic.map().set(key, &text).await?,
+    };
+    receipt.stored(1).await;
+    Ok(())
 }
 
 async fn member(Path(id): Path<String>) -> Result<Allow> {
@@ -170,6 +185,21 @@ async fn remove(State(node): State<Node>, Path(topic): Path<String>, user: Strin
     let close = Close::new(CloseCode::Forbidden, "you were removed");
     let topic = node.topic(format!("/{topic}").as_str()).unwrap();
     topic.remove_person(&Principal::new(&user).unwrap(), close).await.unwrap();
+}
+
+async fn write(State(node): State<Node>, Path(id): Path<String>, entries: String) {
+    for entry in serde_json::from_str::<Vec<_>>(&entries).unwrap() {
+        set(node.topic(format!("/map/{id}").as_str()).unwrap(), Data(entry)).await.unwrap();
+    }
+}
+
+async fn ask(
+    State(node): State<Node>,
+    Path((user, ms)): Path<(String, u64)>,
+    text: String,
+) -> String {
+    let answer = node.cluster().user(user).ask(SHOUT, text, Duration::from_millis(ms)).await;
+    answer.unwrap_or_else(|error| error.to_string())
 }
 
 async fn tell(State(node): State<Node>, Path(user): Path<String>, text: String) {

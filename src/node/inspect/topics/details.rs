@@ -37,7 +37,8 @@ impl Node {
         let path = WebSocket::path_of_broadcasts(name);
         filters
             .retain(|filter| path.iter().chain([name]).any(|name| matches(&filter.pattern, name)));
-        let has_state = self.inner.hub.gate().states.interval(name).is_some();
+        let gate = self.inner.hub.gate();
+        let has_versions = gate.states.interval(name).is_some() && !gate.channels.has_map(name);
         let read = |core: &Core| {
             let topics = core.replica().topics();
             // `awaited` is the number of messages that a reader has yet to get. The work to count them is ignored.
@@ -49,7 +50,7 @@ impl Node {
             topic.last_value = topics.has_last_value(name);
             let subscriptions = subscriptions(core, name);
             let version =
-                topics.by_name(name).filter(|_| has_state).map(|topic| topic.log.version.0);
+                topics.by_name(name).filter(|_| has_versions).map(|topic| topic.log.version.0);
             TopicDetails {
                 topic,
                 version,

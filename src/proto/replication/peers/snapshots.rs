@@ -31,7 +31,7 @@ const RESEND: Backoff = Backoff::from_millis(10_000, 160_000);
 /// The minimum rate at which a peer is assumed to restore a snapshot, in bytes per second.
 const RESTORED_BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// The donor's timeout: this base, plus `DONOR_TIMEOUT_EACH` per session, plus time for the messages' bytes.
+/// The donor's timeout: this base, plus `DONOR_TIMEOUT_EACH` per session or key of a map, plus time for the messages' bytes.
 const DONOR_TIMEOUT: Duration = Duration::from_secs(2);
 const DONOR_TIMEOUT_EACH: Duration = Duration::from_micros(50);
 
@@ -116,11 +116,11 @@ impl Peers {
     /// Returns whether this node must still wait for a node with a lower id to send a snapshot to the new node `peer`.
     ///
     /// Each linked node with a lower id gets one timeout in turn, counted from the start of the link to `peer`. The
-    /// timeout grows with the sessions and the bytes to restore.
+    /// timeout grows with the sessions, keys and bytes to restore.
     fn is_waiting_for_donor(&self, peer: NodeId, source: Source<'_>, now: Instant) -> bool {
-        let sessions = source.replica.session_count();
+        let items = source.replica.session_count() + source.replica.maps().len();
         let topics = source.replica.topics();
-        if sessions + topics.messages() <= source.at_once {
+        if items + topics.messages() <= source.at_once {
             return false; // A small snapshot costs less than waiting does.
         }
         // A peer that has none of this node's operations is new itself, and cannot be the donor.
@@ -128,7 +128,7 @@ impl Peers {
         let earlier =
             self.all.range(..self.own).filter(|&(&id, other)| id != peer && can_donate(other));
         let timeout = DONOR_TIMEOUT
-            + DONOR_TIMEOUT_EACH * u32::try_from(sessions).unwrap_or(u32::MAX)
+            + DONOR_TIMEOUT_EACH * u32::try_from(items).unwrap_or(u32::MAX)
             + Duration::from_secs(topics.bytes() as u64 / RESTORED_BYTES_PER_SECOND);
         let own_delay = timeout * earlier.count() as u32;
         self.all[&peer].linked_at.is_some_and(|since| now < since + own_delay)

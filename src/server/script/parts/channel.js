@@ -39,6 +39,8 @@ const RENEWED_MS = 30_000;
  *
  * @typedef {{ segment: Segment | null, count: number, position: string, last: [string, number][] }} ReadOffset How far a listener has read.
  *
+ * @typedef {{ position: string | null, seen: string[] }} Received A channel's position, and the last message of each origin since.
+ *
  * @typedef {{ wanted: any, listeners: Listener[], count: number, at: number }} SubscribeEntry One entry of a request.
  */
 
@@ -117,6 +119,13 @@ export class Channel {
 
   get isMember() {
     return this.#joinedSession !== null;
+  }
+
+  /** @type {Received} */
+  get received() {
+    const { position, last } = this.#segment;
+    const seen = last.entries().map(([key, number]) => `${key.split(" ")[0]}-${number}`);
+    return { position, seen: seen.slice(-256) };
   }
 
   /** @type {(topic: string) => boolean} Returns whether a frame of this topic is the channel's, and not the path's. */
@@ -239,18 +248,14 @@ export class Channel {
     const { listeners } = this;
     const isFresh = this.#requestedSession !== session;
     if (this.#joinedSession !== session && listeners.every(({ phase }) => phase === "new")) this.#restart();
-    const { position, last, count } = this.#segment;
+    const { position, count } = this.#segment;
     const isExact = isFresh && position === null;
     const sizeOf = (/** @type {Listener} */ { phase, history, start }) =>
       phase === "new" ? history || Number(!isExact) : Number(start === null);
     const due = listeners.filter(({ phase }) => phase !== "open");
     const presence = listeners.some(({ options }) => options.onPresence !== undefined);
-    const seen = last
-      .entries()
-      .map(([key, number]) => `${key.split(" ")[0]}-${number}`)
-      .slice(-256);
     // A member sends its position too, because a removal may be on its way. The node ignores that of a real member.
-    const from = position === null ? {} : { position, seen };
+    const from = position === null ? {} : this.received;
     const sizes = [...new Set(due.map(sizeOf))].sort((a, b) => a - b);
     this.#requestedSession = session;
     this.saved = null;

@@ -126,6 +126,10 @@ export class Channels {
         return isLive() && postman.pushFleeting(envelope, `${name}\n${event}`);
       },
       on: (/** @type {string} */ event, /** @type {Function} */ callback) => listener.events.add(event, callback),
+      answer: (/** @type {string} */ question, /** @type {any} */ run) => {
+        if (name !== "@me") throw new TypeError(`only the channel "@me" gets questions, not "${name}"`);
+        return postman.answering.add(question, { run, isActive: () => listener.phase !== "gone" });
+      },
       push: (/** @type {any} */ message) =>
         write(message, (envelope, options) => postman.outbox.push(envelope, options)),
       ask: (/** @type {any} */ message, /** @type {object} */ own) =>
@@ -135,6 +139,11 @@ export class Channels {
       unsubscribe: () => channel.remove(listener),
     };
     return lasts ? Object.assign(handle, { bookmark: () => listener.bookmark() }) : handle;
+  }
+
+  /** @type {(name: string) => import("./channel.js").Received} */
+  receivedIn(name) {
+    return this.#channelNamed(name).received;
   }
 
   /** @type {(name: string | undefined) => boolean} */

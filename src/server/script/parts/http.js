@@ -170,12 +170,15 @@ export async function readPage(get, limit, before) {
   }
 }
 
-/** @type {(get: SessionGet, topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} */
-export async function readState(get, topic, { known, rows }) {
+/** @type {(get: SessionGet, topic: string, load: import("./state.js").StateRequest) => Promise<import("./state/copy.js").Loaded>} */
+export async function readState(get, topic, { known, rows, position, seen }) {
   const query = {
     "X-Exosphere-State": known,
     "X-Exosphere-Rows": rows,
     "X-Exosphere-Channel": encodeURIComponent(topic),
+    // A node serves a map only once it has what the client has received.
+    "X-Exosphere-Position": position,
+    "X-Exosphere-Seen": seen.slice(-32).join() || null,
   };
   const {
     text,

@@ -1,5 +1,6 @@
 // The acknowledged protocol (postman), on any connection. `proto/wire/postman.rs` describes the frames.
 
+import { Answering } from "./answering.js";
 import { Channels, ENVELOPE, NO_CHANNELS, NOTICE_PREFIX } from "./channels.js";
 import { bodyOf, isTooLong, randomId, readMessage, sleep, TransferProgress } from "./common.js";
 import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
@@ -60,6 +61,7 @@ export class Postman {
   /** Whether the node is of a version without channels. */
   lacksChannels = false;
   currentUser = new CurrentUser();
+  answering = new Answering();
   progress = new TransferProgress();
   inbox = new Inbox(() => this.#handleDelivered());
   /** @type {Set<import("./listener.js").Listener>} The listeners that are getting their last events. */
@@ -222,9 +224,13 @@ export class Postman {
 
   /** @type {(frame: any) => boolean} Lets the application answer a question. Returns false for any other message. */
   tryAnswer(frame) {
-    if (frame.ask === undefined || this.#options.onQuestion === undefined) return false;
+    if (frame.ask === undefined) return false;
+    const question = readMessage(frame);
+    const reply = this.answering.reply(question);
+    if (reply === undefined && this.#options.onQuestion === undefined) return false;
+    const askApplication = async () => this.encode((await this.#options.onQuestion(this.decode(question))) ?? "");
     // The next message does not wait for the answer, which may need input from the user.
-    this.#answer(frame.ask, readMessage(frame));
+    this.#answer(frame.ask, reply?.then((value) => JSON.stringify(value)) ?? askApplication());
     return true;
   }
 
@@ -583,19 +589,19 @@ export class Postman {
     for (const listener of this.draining) listener.stopDraining();
   }
 
-  /** @type {(id: string, question: string | Uint8Array) => Promise<void>} Sends the answer of `onQuestion`, or a refusal if it throws. */
-  async #answer(id, question) {
+  /** @type {(id: string, answering: Promise<any>) => Promise<void>} Sends the answer if there is one, or a refusal if the promise rejects. */
+  async #answer(id, answering) {
     const { session } = this;
     let name = `answer:${id}`;
     let reply;
     try {
-      reply = this.encode((await this.#options.onQuestion(this.decode(question))) ?? "");
+      reply = await answering;
     } catch (error) {
       [name, reply] = [`refusal:${id}`, String(error?.message ?? error)];
     }
     // Only the session that was asked can answer, and it has one user.
     const author = { user: this.currentUser.key, isInSession: true };
-    if (!this.#isOldNode && session === this.session)
+    if (reply !== undefined && !this.#isOldNode && session === this.session)
       this.outbox.push(reply, { name, author, overtakes: true }).catch((error) => this.fail(error));
   }
 }

@@ -5,6 +5,7 @@ import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
 import { ConnectionError, isMissingChannel, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
+import { MapCopy } from "./state/map.js";
 import { MissingReducer, reducerOf } from "./state/reducers.js";
 
 const PAGE_ROWS = 50;
@@ -13,7 +14,8 @@ const PAGE_ROWS = 50;
  * @typedef {import("../exosphere.js").StateView<any>} View
  * @typedef {import("../exosphere.js").CallOptions} CallOptions
  * @typedef {{ status: "refused" | "closed", error: Error | null }} StateEnd
- * @typedef {(topic: string, load: import("./state/copy.js").Load) => Promise<import("./state/copy.js").Loaded>} StateReader
+ * @typedef {import("./state/copy.js").Load & import("./channel.js").Received} StateRequest
+ * @typedef {(topic: string, load: StateRequest) => Promise<import("./state/copy.js").Loaded>} StateReader
  * @typedef {{ reduce: Function, demand: RowDemand, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined, onGap?: Function }} Follower
  */
 
@@ -133,6 +135,8 @@ class FollowedState {
   #adopted = new WeakSet();
   #revision = "";
   #timer = undefined;
+  /** The entries, if the state turns out to be a map. The copy then gets them as a whole, and its version stays 0. */
+  #map = new MapCopy();
   #copy;
   #postman;
   #channel;
@@ -172,7 +176,7 @@ class FollowedState {
       postman.listen("onUser", () => this.#restart(null)),
       postman.listen("onOpen", () => this.#handleOpen()),
     ];
-    this.#stops.push(postman.listen("onRecheck", () => this.#copy.handleRecheck()));
+    this.#stops.push(postman.listen("onRecheck", () => this.#copy.reload()));
     this.#stops.push(postman.listen("onOwnChange", (/** @type {string} */ of) => of === topic && this.#advance()));
   }
 
@@ -310,6 +314,7 @@ class FollowedState {
     this.#end = end;
     for (const { demand } of this.followers) demand.shrink(demand.rows);
     this.#copy = this.#newCopy();
+    this.#map = new MapCopy();
     this.#adopted = new WeakSet();
     this.#endPaging(end?.error ?? new ConnectionError("the state is closed, or the client is another user now"));
     this.#show({ ...UNLOADED, ...end });
@@ -317,12 +322,15 @@ class FollowedState {
   }
 
   /**
-   * Applies a change or a version. Ignores other messages, which are for other listeners.
+   * Applies a change or a version. The version of a map is its checksum. Ignores other messages, which are for other listeners.
    * @param {any} message
    */
   #handleMessage(message) {
-    if (!Number.isSafeInteger(message?.version) || this.#end !== null) return;
-    this.#copy.handleMessage(message);
+    if (this.#end !== null) return;
+    if (Number.isSafeInteger(message?.version)) {
+      if (!this.#map.isLoaded) this.#copy.handleMessage(message);
+      else if (!this.#copy.isLoading && !this.#map.tryConfirm(message.version)) this.#copy.reload();
+    } else if (!this.#map.tryHandleEvent(message)) return;
     this.#advance();
   }
 
@@ -338,7 +346,8 @@ class FollowedState {
    */
   #handleGap(gap) {
     if (this.#end !== null) return;
-    this.#copy.handleGap();
+    if (this.#map.isLoaded) this.#copy.reload();
+    else this.#copy.handleGap();
     this.#advance();
     for (const { onGap, fail } of [...this.followers]) callEach([onGap], [gap], fail);
   }
@@ -372,7 +381,8 @@ class FollowedState {
     clearTimeout(this.#timer);
     if (this.#end !== null) return;
     this.#adoptChanges();
-    const arrivalAt = copy.advance();
+    const entriesAt = this.#showEntries();
+    const arrivalAt = Math.min(copy.advance(), entriesAt);
     const loadAt = (this.#canLoad ? copy.loadAt : undefined) ?? Infinity;
     const next = Math.min(loadAt, arrivalAt);
     if (next !== Infinity)
@@ -384,6 +394,15 @@ class FollowedState {
     if (loadAt <= now() && copy.version >= 0) this.#load(copy);
     else this.#render(copy);
     if (this.view.status === "ready" && !this.#isFilling) for (const { ready } of this.followers) ready.resolve();
+  }
+
+  /** @returns {number} Passes the changed entries of a map to the copy, or returns when they are due. */
+  #showEntries() {
+    const dueAt = this.#map.stateDueAt;
+    // A change of the page must give way to what it has written, without a moment in between.
+    if (dueAt === Infinity || (dueAt > now() && this.#copy.own.length === 0)) return dueAt;
+    this.#copy.handleEntries(this.#map.takeState());
+    return Infinity;
   }
 
   /** True while the rows that a follower lacks can be expected soon. */
@@ -419,10 +438,16 @@ class FollowedState {
   /** @param {StateCopy} copy */
   async #load(copy) {
     if (!this.#canLoad) return this.#advance();
+    const map = this.#map;
     const load = copy.beginLoad();
+    if (map.isLoaded) load.known = "none";
+    const request = { ...load, ...this.#postman.channels.receivedIn(this.topic) };
+    map.beginLoad();
     this.#advance();
     try {
-      copy.handleLoaded(await this.#read(this.topic, load));
+      const loaded = await this.#read(this.topic, request);
+      map.handleLoaded(loaded);
+      copy.handleLoaded(map.isLoaded ? { version: 0, state: map.takeState() } : loaded);
     } catch (error) {
       if (copy !== this.#copy) return undefined;
       // The client's own node has the channel, but a balancer may give a load to an older one.

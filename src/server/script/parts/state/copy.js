@@ -25,7 +25,7 @@ const RECENT_CHANGES_LIMIT = 64;
 export const WINDOW_ROWS = 5000;
 
 /**
- * @typedef {{ version: number, state?: any, cursor?: string, start?: number }} Loaded The result of a load. `state` is missing if the client already had this version.
+ * @typedef {{ version: number, state?: any, cursor?: string, start?: number, orders?: Record<string, string> }} Loaded The result of a load. `state` is missing if the client already had this version. Only a map has `orders`.
  * @typedef {{ change: any, number: number, version?: number, expectedBy?: number, wasTried?: boolean }} OwnChange It has a version once it is answered,
  * and was tried once its reducer has run. While it has `expectedBy`, its version causes no load.
  * @typedef {object} Load
@@ -117,6 +117,10 @@ export class StateCopy {
     return this.window.hasOlder ? WINDOW_ROWS - this.confirmed.length : 0;
   }
 
+  get isLoading() {
+    return this.#load !== null;
+  }
+
   /** How many rows the window lacks that a load can bring. */
   get missingRows() {
     return this.window.hasOlder && !this.isPagingRefused ? Math.max(0, this.#rows - this.confirmed.length) : 0;
@@ -178,6 +182,11 @@ export class StateCopy {
     });
   }
 
+  /** @param {Record<string, any>} entries The new state of a map, which has no versions. */
+  handleEntries(entries) {
+    this.#queueArrival(OWN_ANSWER_MS, () => (this.confirmed = entries));
+  }
+
   handleGap() {
     this.#queueArrival(0, () => {
       this.#reuseDetector = new VersionReuseDetector();
@@ -187,8 +196,8 @@ export class StateCopy {
     });
   }
 
-  /** Loads the whole state again, because the user may see the same version differently now. */
-  handleRecheck() {
+  /** Loads the whole state again, whatever its version is. The user may see it differently now, or a map may be stale. */
+  reload() {
     this.#queueArrival(0, () => this.#reset());
   }
 

@@ -1,0 +1,237 @@
+//! [`TopicMap`]: the values that the cluster keeps for a topic.
+
+mod changes;
+
+use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
+
+use serde::{Serialize, de::DeserializeOwned};
+use thiserror::Error;
+use tokio::{task::coop::consume_budget, time::sleep};
+
+use super::{PublishError, Receipt, Topic};
+use crate::{
+    api::handler::HandlerError,
+    base::clock,
+    hub::{DryRun, Refusal},
+    message::{JsonError, refusal::code},
+    proto::{Close, CloseCode, FailedCall, MapCopy, MapRefused, wire::maps::EntryName},
+};
+
+pub use changes::{MapChange, MapChanges};
+
+/// The longest key, in bytes.
+const MAX_KEY_BYTES: usize = 256;
+
+/// How long a write pauses while a peer lags far behind.
+const LAG_PAUSE: Duration = Duration::from_millis(10);
+
+impl Topic {
+    /// Returns this topic's map, whose values have the type `T`. [`Channel::map`](crate::live::Channel::map) lets pages
+    /// follow it.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(node: exosphere::Node) -> Result<(), exosphere::Error> {
+    /// let readings = node.topic("/readings")?.map::<f64>();
+    /// readings.set("press-7", &71.5).await?;
+    /// assert_eq!(readings.get("press-7").await?, Some(71.5));
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "key_value", alias = "bucket", alias = "IMap")]
+    pub fn map<T>(&self) -> TopicMap<T> {
+        TopicMap { topic: self.clone(), values: PhantomData }
+    }
+}
+
+/// A handle to the map of a topic: see [`Topic::map`]. Cheap to clone.
+///
+/// Each node has all entries, and the last writer wins. A key is any text of 1 to 256 bytes, and a value is stored as
+/// JSON. Each method first waits until a starting node has caught up with its peers.
+pub struct TopicMap<T> {
+    topic: Topic,
+    values: PhantomData<fn(T) -> T>,
+}
+
+impl<T> TopicMap<T> {
+    /// Sets a key's value. Returns as soon as this node has it. To wait for more, see [`Receipt`].
+    ///
+    /// # Errors
+    ///
+    /// [`MapError`]: nothing changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing changed.
+    #[doc(alias = "put", alias = "insert")]
+    pub async fn set(&self, key: impl fmt::Display, value: &T) -> Result<Receipt, MapError>
+    where
+        T: Serialize,
+    {
+        let value = serde_json::to_string(value);
+        let value = value.map_err(|error| JsonError::Write { reason: error.to_string() })?;
+        self.write(&key.to_string(), Some(&value)).await
+    }
+
+    /// Removes a key. That is no error if the map lacks it.
+    ///
+    /// # Errors
+    ///
+    /// [`MapError`]: nothing changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future before it is ready means that nothing changed.
+    #[doc(alias = "delete")]
+    pub async fn remove(&self, key: impl fmt::Display) -> Result<Receipt, MapError> {
+        self.write(&key.to_string(), None).await
+    }
+
+    /// Returns a key's value, from this node's memory.
+    ///
+    /// # Errors
+    ///
+    /// [`MapError::Value`]: the value is no `T`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub async fn get(&self, key: impl fmt::Display) -> Result<Option<T>, MapError>
+    where
+        T: DeserializeOwned,
+    {
+        let name = EntryName::new(self.topic.name(), &key.to_string());
+        self.topic.hub.until_caught_up().await;
+        let value = self.topic.hub.read(|core| core.replica().maps().get(&name).cloned());
+        value.map(|value| parse_value(name.key(), &value)).transpose()
+    }
+
+    /// Returns all entries, as this node has them at one instant.
+    ///
+    /// # Errors
+    ///
+    /// [`MapError::Value`]: a value is no `T`. To read the map all the same, use the type `serde_json::Value`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    #[doc(alias = "list", alias = "keys")]
+    pub async fn entries(&self) -> Result<BTreeMap<String, T>, MapError>
+    where
+        T: DeserializeOwned,
+    {
+        self.topic.hub.until_caught_up().await;
+        let mut entries = BTreeMap::new();
+        for entry in self.topic.copy_of_map().entries() {
+            entries.insert(entry.key.to_owned(), parse_value(entry.key, entry.value.as_bytes())?);
+        }
+        Ok(entries)
+    }
+
+    /// Returns a reader that yields each entry, and then each change on any node.
+    #[doc(alias = "watch", alias = "follow", alias = "listen")]
+    pub fn changes(&self) -> MapChanges<T> {
+        MapChanges::new(self.topic.clone())
+    }
+
+    async fn write(&self, key: &str, value: Option<&str>) -> Result<Receipt, MapError> {
+        let hub = &self.topic.hub;
+        if !(1..=MAX_KEY_BYTES).contains(&key.len()) {
+            return Err(MapError::InvalidKey { bytes: key.len() });
+        }
+        if DryRun::is_running() {
+            return Ok(Receipt::of_dry_run(Arc::clone(hub)));
+        }
+        hub.warn_if_uncommitted("it writes to a map");
+        // A write must beat the values that this node is about to get.
+        hub.until_caught_up().await;
+        // Otherwise an import would starve the node's other tasks, and outrun its peers.
+        consume_budget().await;
+        while hub.read(|core| core.is_ahead(clock::now())) {
+            sleep(LAG_PAUSE).await;
+        }
+        hub.refresh_wall_clock();
+        match hub.with(|core, now| core.write_map(self.topic.name(), key, value, now)) {
+            Ok(id) => Ok(Receipt::new(id, Arc::clone(hub))),
+            Err(MapRefused::Full(usage)) => Err(MapError::Full { reason: usage.to_string() }),
+            Err(MapRefused::Topic(refused)) => Err(MapError::Topic(refused.into())),
+        }
+    }
+}
+
+impl<T> Clone for TopicMap<T> {
+    fn clone(&self) -> Self {
+        self.topic.map()
+    }
+}
+
+impl<T> fmt::Debug for TopicMap<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("TopicMap").field(self.topic.name()).finish()
+    }
+}
+
+impl Topic {
+    /// Returns the entries of this topic's map, which the caller can read without the core's lock.
+    pub(crate) fn copy_of_map(&self) -> MapCopy {
+        self.hub.read(|core| core.replica().maps().copy_of(self.name()))
+    }
+}
+
+fn parse_value<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, MapError> {
+    serde_json::from_slice(value)
+        .map_err(|error| MapError::Value { key: key.to_owned(), reason: error.to_string() })
+}
+
+/// Why a map was not read or changed.
+#[derive(Clone, Eq, Error, PartialEq)]
+#[non_exhaustive]
+pub enum MapError {
+    /// The map is at its limit, or all maps together are. Removing entries helps. A client gets the code `map_full`.
+    #[error("no room for the entry, because {reason}")]
+    Full {
+        /// Which limit is reached, and what to do.
+        reason: String,
+    },
+    /// The key is empty or too long. Trying again does not help. A client gets the code `invalid_data`.
+    #[error("invalid key of a map: it has {bytes} bytes, and 1 to 256 are allowed")]
+    InvalidKey {
+        /// The length of the key.
+        bytes: usize,
+    },
+    /// The value cannot be written as JSON. Trying again does not help.
+    #[error(transparent)]
+    Json(#[from] JsonError),
+    /// A stored value has another type, perhaps that of an earlier release of the application.
+    #[error("the value of {key:?} has another type: {reason}")]
+    Value {
+        /// The key of the value.
+        key: String,
+        /// What does not fit.
+        reason: String,
+    },
+    /// The topic does not take the write's event, for example because it is too large or the node is shutting down.
+    #[error(transparent)]
+    Topic(PublishError),
+}
+
+debug_as_sentence!(MapError);
+
+impl MapError {
+    /// Returns what a handler's client learns of this error, unless it is an internal one.
+    pub(crate) fn for_client(&self) -> Option<HandlerError> {
+        match self {
+            Self::Full { .. } => {
+                let failed =
+                    FailedCall::new(CloseCode::Policy, "the map is full", &self.to_string());
+                Some(Close::from(failed.or_code(code::MAP_FULL)).into())
+            }
+            Self::InvalidKey { .. } => {
+                Some(Refusal::own(code::INVALID_DATA, self.to_string()).into())
+            }
+            Self::Topic(refused) => Some(refused.clone().into()),
+            Self::Json(_) | Self::Value { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Reads the events of a [map](crate::proto::wire::maps).
+
+use std::borrow::Cow;
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::{Message, event::Named};
+use crate::id::SortKey;
+
+/// A write or a removal, as the readers of its topic get it.
+#[derive(Debug)]
+pub(crate) struct MapEvent<'a> {
+    pub(crate) key: Cow<'a, str>,
+    /// `None` for a removal.
+    pub(crate) value: Option<&'a RawValue>,
+    pub(crate) order: SortKey,
+}
+
+impl<'a> MapEvent<'a> {
+    /// Returns `None` for any other message.
+    pub(crate) fn parse(message: &'a Message) -> Option<Self> {
+        #[derive(Deserialize)]
+        struct Fields<'a> {
+            #[serde(borrow)]
+            key: Cow<'a, str>,
+            value: Option<&'a RawValue>,
+            order: &'a str,
+        }
+
+        let Named { name, data, .. } = Named::parse(message)?;
+        let Fields { key, value, order } = serde_json::from_str(data.get()).ok()?;
+        let value = match &*name {
+            "map:set" => Some(value.unwrap_or(RawValue::NULL)),
+            "map:remove" => None,
+            _ => return None,
+        };
+        Some(Self { key, value, order: order.parse().ok()? })
+    }
+}

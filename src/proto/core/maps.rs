@@ -1,0 +1,114 @@
+//! Writes to [maps](crate::proto::Maps), and repairs them on peers and in clients.
+
+use std::{sync::Arc, time::Instant};
+
+use bytes::Bytes;
+
+use super::{Core, Refused};
+use crate::{
+    id::{MessageId, SessionId, SortKey, TopicName},
+    proto::{
+        MapUsage, Op, Recipients,
+        maps::{Repair, Write},
+        wire::{
+            MAX_MESSAGE_BYTES,
+            maps::{EntryName, WriteNumber},
+        },
+    },
+};
+
+/// The room that a write's event needs in addition to its value, in bytes. It is enough for any key.
+const EVENT_BYTES: usize = 2 << 10;
+
+/// Why a map was not changed.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[expect(clippy::exhaustive_enums, reason = "the node must handle each")]
+pub enum MapRefused {
+    /// The write would exceed this limit.
+    Full(MapUsage),
+    /// The topic takes no such message now.
+    Topic(Refused),
+}
+
+impl Core {
+    /// Sets a key of a topic's map to a `value` in JSON, or removes it. This beats all writes that this node knows.
+    ///
+    /// # Errors
+    ///
+    /// [`MapRefused`]: nothing changed.
+    pub fn write_map(
+        &mut self,
+        topic: &TopicName,
+        key: &str,
+        value: Option<&str>,
+        now: Instant,
+    ) -> Result<MessageId, MapRefused> {
+        let name = EntryName::new(topic, key);
+        self.check_not_leaving().map_err(MapRefused::Topic)?;
+        if let Some(value) = value {
+            let bytes = value.len() + EVENT_BYTES;
+            if bytes > MAX_MESSAGE_BYTES {
+                return Err(MapRefused::Topic(Refused::TooLarge { bytes }));
+            }
+            if let Some(usage) = self.replica.maps().exceeded_by(&name, value) {
+                return Err(MapRefused::Full(usage));
+            }
+        }
+        self.make_room_for(topic, now).map_err(MapRefused::Topic)?;
+        // The event gets the same time, which must follow those of the topic's other messages.
+        let earliest = self.next_time_in(topic, now).since_1970();
+        let number = WriteNumber::at(self.replica.maps().next_time(earliest, self.id, now));
+        let number = if value.is_some() { number } else { number.removal() };
+        let value = value.map(|value| Bytes::copy_from_slice(value.as_bytes()));
+        Ok(self
+            .commit(Op::RecordSet { name: Arc::clone(name.text()), number: number.0, value }, now))
+    }
+
+    /// Returns the sessions that are connected here, and whose clients may follow the map of `topic`.
+    pub fn map_followers(&self, topic: &TopicName) -> Vec<SessionId> {
+        let mut followers = self.connected_subscribers(topic);
+        followers.retain(|session| self.attachment_of(*session).is_some());
+        followers
+    }
+
+    /// Sends a map's checksum to its [followers](Self::map_followers). It reaches them after the events of all writes
+    /// that it covers, and before any other. So a client whose entries have another checksum must load them again.
+    pub fn send_map_checksum(&mut self, topic: &TopicName, now: Instant) {
+        if self.restoring.is_some() {
+            return;
+        }
+        let notice = format!(r#"{{"version":{}}}"#, self.replica.maps().size_of(topic).checksum.0);
+        for followers in self.map_followers(topic).chunks(Recipients::MAX_NAMED) {
+            let to = Recipients::only(followers.iter().copied());
+            // This fails only if the clients are about to leave the node or the topic.
+            let _ = self.publish(topic, to, notice.as_str().into(), now);
+        }
+    }
+
+    /// Forgets old tombstones, and makes some of the repairs that are due.
+    pub(super) fn sweep_maps(&mut self, now: Instant) {
+        self.replica.maps.sweep(self.limits.steps_at_once(), now);
+        self.replica.answer_map_checks(self.limits.steps_at_once(), now);
+        for _ in 0..self.limits.at_once.get() {
+            match self.replica.maps.poll_repair() {
+                Some((Repair::Check, write)) => self.check_write(&write, now),
+                Some((Repair::Remove, write)) => self.remove_again(&write, now),
+                None => return,
+            }
+        }
+    }
+
+    /// Asks the peers whether they have removed a write.
+    fn check_write(&mut self, write: &Write, now: Instant) {
+        let name = write.name.check_of(write.by, self.replica.applied());
+        self.commit(Op::RecordSet { name, number: write.number.0, value: None }, now);
+    }
+
+    fn remove_again(&mut self, Write { name, number, .. }: &Write, now: Instant) {
+        let WriteNumber(number) = number.repeated_removal();
+        self.commit(Op::RecordSet { name: Arc::clone(name.text()), number, value: None }, now);
+        let event = name.event(None, SortKey::new(number, self.id));
+        // If this fails, the next checksum corrects the clients.
+        let _ = self.publish(name.topic(), Recipients::Everyone, event.into(), now);
+    }
+}

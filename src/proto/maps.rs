@@ -1,0 +1,424 @@
+//! Maps: the values that an application keeps in the cluster. Each topic has one, and the last writer wins.
+//!
+//! On the wire and on disks, an entry is a [`Record`], so earlier versions keep it too. A removal leaves a
+//! *tombstone*, which defeats older writes that arrive late. Tombstones are forgotten with time, entries never.
+//!
+//! # Late writes
+//!
+//! A node that has forgotten a tombstone cannot tell whether an older write has lost to it. So it accepts that write,
+//! and asks its peers with a [`Check`](Repair::Check). A peer that has had the write, and has lost it to a removal,
+//! [removes](Repair::Remove) it again.
+//!
+//! # Invariants
+//!
+//! 1. `sizes` has exactly the maps with entries, and `total` is their sum.
+//! 2. `latest` is at least the number of each write that this node has known. `forgotten` is that of each tombstone
+//!    that it has dropped, or that it has skipped by a snapshot.
+
+mod limits;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Bound,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::{Buf, Bytes};
+
+use super::{
+    Record, SharedMap, Time,
+    replication::records::Marker,
+    tools::shared_map::Frozen,
+    wire::{
+        SnapshotPart,
+        maps::{Checksum, EntryName, WriteNumber},
+    },
+};
+use crate::id::{MessageId, NodeId, SortKey, TopicName};
+
+pub use limits::{MapLimits, MapUsage};
+
+/// How long a tombstone is kept.
+const TOMBSTONE_FOR: Duration = Duration::from_hours(24);
+
+/// What an entry counts against the limits in addition to its key and value, in bytes.
+const ENTRY_BYTES: usize = 64;
+
+/// The maps of all topics.
+#[derive(Debug, Default)]
+pub struct Maps {
+    /// The entries and tombstones, by the names of their records. Snapshots and readers share them.
+    records: SharedMap<Arc<str>, Record>,
+    sizes: BTreeMap<TopicName, MapSize>,
+    total: MapSize,
+    /// The latest removals, the oldest first.
+    removals: VecDeque<(Instant, Arc<str>, MessageId)>,
+    /// The highest number of any write, and when this node learned of it.
+    latest: Option<(WriteNumber, Instant)>,
+    forgotten: WriteNumber,
+    repairs: VecDeque<(Repair, Write)>,
+    pub(super) limits: MapLimits,
+}
+
+impl Maps {
+    /// Merges a write or a removal. Returns whether it has won.
+    pub(super) fn try_merge(&mut self, name: &EntryName, mut record: Record, now: Instant) -> bool {
+        let write = Write::of(name, &record);
+        self.raise_latest(write.number, now);
+        if self.record(name).is_some_and(|known| record.rank() <= known.rank()) {
+            return false;
+        }
+        self.forget(name);
+        if let Some(value) = &mut record.value {
+            *value = Bytes::copy_from_slice(value); // Otherwise it would keep a whole buffer of the network.
+            let size = MapSize::of(name, &record);
+            self.total.add(size);
+            self.sizes.entry(name.topic().clone()).or_default().add(size);
+            self.check_if_late(write);
+        } else {
+            self.removals.push_back((record.since, Arc::clone(name.text()), record.by));
+        }
+        self.records.get_or_insert_with(Arc::clone(name.text()), || record);
+        if self.removals.len() > self.limits.tombstones {
+            self.forget_oldest_removal();
+        }
+        true
+    }
+
+    /// Drops an entry or a tombstone without a trace.
+    pub(super) fn forget(&mut self, name: &EntryName) {
+        let Some(record) = self.records.remove(name.text()) else { return };
+        if record.value.is_some()
+            && let Some(map) = self.sizes.get_mut(name.topic())
+        {
+            let size = MapSize::of(name, &record);
+            self.total.subtract(size);
+            map.subtract(size);
+            if map.keys == 0 {
+                self.sizes.remove(name.topic());
+            }
+        }
+    }
+
+    /// Plans to ask the peers about a write, if a forgotten tombstone may have defeated it.
+    pub(super) fn check_if_late(&mut self, write: Write) {
+        if write.number < self.forgotten {
+            self.repairs.push_back((Repair::Check, write));
+        }
+    }
+
+    /// Handles a write that this node has known, and that a peer still keeps. Plans to remove it if it is gone here.
+    pub(super) fn handle_kept_elsewhere(&mut self, write: Write) {
+        if self.has_removed(&write) {
+            self.repairs.push_back((Repair::Remove, write));
+        }
+    }
+
+    /// Takes the next repair that is still needed.
+    pub(super) fn poll_repair(&mut self) -> Option<(Repair, Write)> {
+        loop {
+            let (repair, write) = self.repairs.pop_front()?;
+            let is_needed = match repair {
+                Repair::Check => self.entry(&write.name).is_some_and(|kept| kept.by == write.by),
+                Repair::Remove => self.has_removed(&write),
+            };
+            if is_needed {
+                return Some((repair, write));
+            }
+        }
+    }
+
+    /// Forgets up to `at_most` tombstones that are too old.
+    pub(super) fn sweep(&mut self, at_most: usize, now: Instant) {
+        let is_old =
+            |(since, ..): &(Instant, _, _)| now.saturating_duration_since(*since) >= TOMBSTONE_FOR;
+        for _ in 0..at_most {
+            if !self.removals.front().is_some_and(is_old) {
+                return;
+            }
+            self.forget_oldest_removal();
+        }
+    }
+
+    /// Merges the value of a snapshot's [`marker`](Self::marker).
+    pub(super) fn merge_marker(&mut self, mut value: &[u8], now: Instant) {
+        if let (Ok(latest), Ok(forgotten)) = (value.try_get_u64(), value.try_get_u64()) {
+            self.raise_latest(WriteNumber(latest), now);
+            self.forgotten = self.forgotten.max(WriteNumber(forgotten));
+        }
+    }
+
+    /// Returns the value of a key, as JSON.
+    pub fn get(&self, name: &EntryName) -> Option<&Bytes> {
+        self.record(name)?.value.as_ref()
+    }
+
+    /// Returns a topic's map as it is now. That takes next to no time, whatever its size.
+    pub fn copy_of(&self, topic: &TopicName) -> MapCopy {
+        let prefix = EntryName::new(topic, "");
+        MapCopy { records: self.records.part_with_prefix(prefix.text()), prefix }
+    }
+
+    /// Returns the size of a topic's map.
+    pub fn size_of(&self, topic: &TopicName) -> MapSize {
+        self.sizes.get(topic).copied().unwrap_or_default()
+    }
+
+    /// Returns the maps that have entries, by topic, from `first` on.
+    pub fn sizes(&self, first: Bound<&str>) -> impl Iterator<Item = (&TopicName, MapSize)> {
+        self.sizes.range::<str, _>((first, Bound::Unbounded)).map(|(topic, size)| (topic, *size))
+    }
+
+    /// Returns the size of all maps together.
+    pub fn total(&self) -> MapSize {
+        self.total
+    }
+
+    /// Returns the limit that a new `value` would exceed. A value that is no larger than the old one always has room.
+    pub(super) fn exceeded_by(&self, name: &EntryName, value: &str) -> Option<MapUsage> {
+        let before = self.entry(name).map(|known| MapSize::of(name, known)).unwrap_or_default();
+        let keys = 1 - before.keys;
+        let bytes = (ENTRY_BYTES + name.key().len() + value.len()).saturating_sub(before.bytes);
+        let of_map = self.limits.usage(Some(name.topic()), self.size_of(name.topic()));
+        let of_all = self.limits.usage(None, self.total);
+        of_map.into_iter().chain(of_all).find(|usage| !usage.has_room_for(keys, bytes))
+    }
+
+    /// Returns the limit of all maps that is nearly reached, or else the first such limit of one map.
+    pub fn nearly_full(&self) -> Option<MapUsage> {
+        let of_all = self.limits.usage(None, self.total).into_iter().find(MapUsage::is_near);
+        of_all.or_else(|| {
+            let (topic, size) = self.sizes.iter().find(|(_, size)| self.limits.is_near(**size))?;
+            self.limits.usage(Some(topic), *size).into_iter().find(MapUsage::is_near)
+        })
+    }
+
+    /// Returns the time for a new write of `node`, which is later than that of each known write.
+    pub(super) fn next_time(&self, today: Duration, node: NodeId, now: Instant) -> Time {
+        let (latest, at) = self.latest.unwrap_or((WriteNumber(0), now));
+        latest.time(node).next(now.saturating_duration_since(at), today, node)
+    }
+
+    /// Returns the record of an entry that was not removed.
+    pub(super) fn entry(&self, name: &EntryName) -> Option<&Record> {
+        self.record(name).filter(|record| record.value.is_some())
+    }
+
+    /// Returns how many entries and tombstones there are.
+    pub(super) fn len(&self) -> usize {
+        self.records.len()
+    }
+
+    /// Returns all entries and tombstones as they are now.
+    pub(super) fn freeze(&self) -> Frozen<Arc<str>, Record> {
+        self.records.freeze()
+    }
+
+    /// Returns the snapshot part with `latest` and `forgotten`, if any map was ever written.
+    pub(super) fn marker(&self) -> Option<SnapshotPart> {
+        let (latest, _) = self.latest?;
+        let value = [latest.0.to_be_bytes(), self.forgotten.0.to_be_bytes()].concat();
+        Some(Marker::Maps.part(value.into()))
+    }
+
+    fn record(&self, name: &EntryName) -> Option<&Record> {
+        self.records.get(name.text())
+    }
+
+    /// Returns whether a write that this node has known has neither stayed, nor given way to a later value.
+    fn has_removed(&self, write: &Write) -> bool {
+        self.entry(&write.name).is_none_or(|kept| kept.number < write.number.0)
+    }
+
+    fn raise_latest(&mut self, number: WriteNumber, now: Instant) {
+        if self.latest.is_none_or(|(latest, _)| latest < number) {
+            self.latest = Some((number, now));
+        }
+    }
+
+    /// Drops the oldest tombstone, unless its key was written again since.
+    fn forget_oldest_removal(&mut self) {
+        if let Some((_, name, by)) = self.removals.pop_front()
+            && let Some(record) = self.records.get(&name).filter(|record| record.by == by)
+        {
+            self.forgotten = self.forgotten.max(WriteNumber(record.number));
+            self.records.remove(&name);
+        }
+    }
+}
+
+/// The entries that one map had at one instant.
+#[derive(Debug)]
+pub struct MapCopy {
+    /// The name of the empty key, with which the names of all entries begin.
+    prefix: EntryName,
+    records: SharedMap<Arc<str>, Record>,
+}
+
+impl MapCopy {
+    /// Returns the entries, sorted by key.
+    pub fn entries(&self) -> impl Iterator<Item = MapEntry<'_>> {
+        self.entries_from(Bound::Excluded(""))
+    }
+
+    /// Returns the entries from the key `first` on.
+    pub fn entries_from(&self, first: Bound<&str>) -> impl Iterator<Item = MapEntry<'_>> + use<'_> {
+        let name = |key| Arc::clone(EntryName::new(self.prefix.topic(), key).text());
+        let later = self.records.range((first.map(name), Bound::Unbounded));
+        let own = later
+            .map_while(|(name, record)| Some((name.strip_prefix(&**self.prefix.text())?, record)));
+        own.filter_map(|(key, record)| {
+            let value = str::from_utf8(record.value.as_ref()?).ok()?;
+            let written = WriteNumber(record.number).time(record.by.origin).since_1970();
+            Some(MapEntry { key, value, order: order_of(record), by: record.by, written })
+        })
+    }
+}
+
+/// One entry of a map.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct MapEntry<'a> {
+    /// The key.
+    pub key: &'a str,
+    /// The value, as JSON.
+    pub value: &'a str,
+    /// The rank of its write. The highest one wins.
+    pub order: SortKey,
+    /// The operation that has written it.
+    pub by: MessageId,
+    /// When it was written, as the time since 1970. After a clock that was ahead, this is ahead too.
+    pub written: Duration,
+}
+
+/// How much one map holds, or all together.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct MapSize {
+    /// The number of entries.
+    pub keys: usize,
+    /// What the entries count against the limits.
+    pub bytes: usize,
+    pub(crate) checksum: Checksum,
+}
+
+impl MapSize {
+    fn of(name: &EntryName, entry: &Record) -> Self {
+        let bytes = ENTRY_BYTES + name.key().len() + entry.value.as_ref().map_or(0, Bytes::len);
+        Self { keys: 1, bytes, checksum: Checksum::of(order_of(entry)) }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+        self.checksum ^= other.checksum;
+    }
+
+    fn subtract(&mut self, other: Self) {
+        self.keys -= other.keys;
+        self.bytes -= other.bytes;
+        self.checksum ^= other.checksum;
+    }
+}
+
+/// One write of a value.
+#[derive(Clone, Debug)]
+pub(super) struct Write {
+    pub(super) name: EntryName,
+    pub(super) number: WriteNumber,
+    pub(super) by: MessageId,
+}
+
+impl Write {
+    pub(super) fn of(name: &EntryName, record: &Record) -> Self {
+        Self { name: name.clone(), number: WriteNumber(record.number), by: record.by }
+    }
+}
+
+/// What a node does about a write on which its peers may disagree.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Repair {
+    /// Asks the peers whether they have removed the write.
+    Check,
+    /// Removes the write, and no later one.
+    Remove,
+}
+
+/// Returns the rank of a record, in the form that clients get.
+pub(super) fn order_of(record: &Record) -> SortKey {
+    SortKey::new(record.number, record.by.origin)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{id::Seq, proto::testing::node};
+
+    #[expect(clippy::disallowed_methods, reason = "some instant to count from")]
+    fn start() -> Instant {
+        Instant::now()
+    }
+
+    fn name(topic: &str, key: &str) -> EntryName {
+        EntryName::new(&TopicName::parse(topic).unwrap(), key)
+    }
+
+    fn record(number: u64, value: Option<&'static str>, since: Instant) -> Record {
+        let by = MessageId::new(node(1), Seq::new(number));
+        Record { number, by, since, value: value.map(Bytes::from) }
+    }
+
+    #[test]
+    fn a_full_map_takes_only_values_that_are_no_larger() {
+        let now = start();
+        let limits = MapLimits { keys: 2, bytes: 140, total_keys: 3, ..MapLimits::default() };
+        let mut maps = Maps { limits, ..Maps::default() };
+        maps.try_merge(&name("/a", "1"), record(1, Some("11"), now), now);
+        assert_eq!(maps.nearly_full(), None);
+        maps.try_merge(&name("/a", "2"), record(2, Some("22"), now), now);
+        let exceeded = |maps: &Maps, topic, key, value| {
+            maps.exceeded_by(&name(topic, key), value).map(|usage| usage.setting)
+        };
+        assert_eq!(maps.nearly_full().unwrap().setting, "map_keys");
+        assert_eq!(exceeded(&maps, "/a", "3", "3"), Some("map_keys"));
+        assert_eq!(exceeded(&maps, "/a", "2", "222222222"), Some("map_bytes"));
+        assert_eq!(exceeded(&maps, "/b", "1", "1"), None);
+
+        maps.limits.bytes = 1; // Peers may have filled it beyond the limit.
+        assert_eq!(exceeded(&maps, "/a", "2", "33"), None);
+
+        maps.limits = limits;
+        maps.try_merge(&name("/b", "1"), record(3, Some("1"), now), now);
+        assert_eq!(exceeded(&maps, "/b", "2", "2"), Some("total_map_keys"));
+    }
+
+    #[test]
+    fn a_tombstone_defeats_older_writes_for_a_day_and_later_ones_are_checked() {
+        let now = start();
+        let mut maps = Maps::default();
+        maps.try_merge(&name("/a", "k"), record(9, None, now), now);
+        maps.sweep(10, now + TOMBSTONE_FOR / 2);
+        assert!(!maps.try_merge(&name("/a", "k"), record(1, Some("1"), now), now));
+        assert!(maps.poll_repair().is_none());
+
+        maps.sweep(10, now + TOMBSTONE_FOR);
+        assert_eq!(maps.len(), 0);
+        assert!(maps.try_merge(&name("/a", "k"), record(2, Some("2"), now), now));
+        assert!(matches!(maps.poll_repair(), Some((Repair::Check, _))));
+    }
+
+    #[test]
+    fn a_copy_has_only_its_own_topic_and_misses_later_writes() {
+        let now = start();
+        let mut maps = Maps::default();
+        for (number, topic) in (0..900).zip(["/a", "/a/b", "/b"].into_iter().cycle()) {
+            maps.try_merge(&name(topic, &number.to_string()), record(number, Some("1"), now), now);
+        }
+        let copy = maps.copy_of(name("/a/b", "").topic());
+        maps.try_merge(&name("/a/b", "1"), record(999, None, now), now);
+        let keys: Vec<u64> = copy.entries().map(|entry| entry.key.parse().unwrap()).collect();
+        assert_eq!(keys.len(), 300);
+        assert!(keys.iter().all(|key| key % 3 == 1));
+    }
+}

@@ -1,0 +1,178 @@
+//! Maps, as handlers, jobs and clients use them. The seeded runs `maps` mix them with faults.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use exosphere::{
+    History, Node,
+    live::{topic_map::MapError, *},
+    sim::{Builder, Cluster},
+};
+use tokio::time::{sleep, timeout};
+
+type Entries = BTreeMap<String, u32>;
+
+const SET: Event<(String, u32)> = Event::new("set");
+
+async fn set(topic: Topic, Data((key, value)): Data<(String, u32)>) -> Result {
+    topic.map().set(key, &value).await?;
+    Ok(())
+}
+
+async fn open_unless_secret(Path(name): Path<String>) -> Result<Allow> {
+    if name == "secret" { refuse("no", "Not for you.") } else { Ok(Allow::write()) }
+}
+
+fn builder() -> Builder {
+    let channel = Channel::new(open_unless_secret).map().on("set", set);
+    Cluster::builder(1).mount(App::new().channel("/map/{name}", channel))
+}
+
+fn entries<const N: usize>(entries: [(&str, u32); N]) -> Entries {
+    entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+}
+
+#[test]
+fn a_reader_gets_each_entry_and_then_each_change_of_any_node() {
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let [here, there] =
+            [0, 1].map(|node| cluster.topic(node, "no channel").unwrap().map::<u32>());
+        here.set("a", &1).await.unwrap().stored(2).await;
+        assert_eq!(there.get("a").await, Ok(Some(1)));
+        let mut changes = there.changes();
+        let mut next =
+            async || changes.next().await.unwrap().map(|change| (change.key, change.value));
+        assert_eq!(next().await, Ok(("a".to_owned(), Some(1))));
+
+        here.set(7, &2).await.unwrap();
+        here.set(7, &3).await.unwrap();
+        here.remove("a").await.unwrap();
+        cluster.topic(0, "no channel").unwrap().map().set("text", &"x").await.unwrap();
+        assert_eq!(next().await, Ok(("7".to_owned(), Some(2))));
+        assert_eq!(next().await, Ok(("7".to_owned(), Some(3))));
+        assert_eq!(next().await, Ok(("a".to_owned(), None)));
+        assert!(matches!(next().await, Err(MapError::Value { key, .. }) if key == "text"));
+
+        there.remove("text").await.unwrap();
+        assert_eq!(there.entries().await, Ok(entries([("7", 3)])));
+    });
+}
+
+#[test]
+fn a_map_survives_a_power_cut_of_all_nodes() {
+    let cluster = builder().stores(true).start().unwrap();
+    cluster.run(async {
+        let map = |node| cluster.topic(node, "/map/1").unwrap().map::<u32>();
+        map(0).set("gone", &1).await.unwrap();
+        map(0).set("kept", &2).await.unwrap();
+        map(0).remove("gone").await.unwrap().durable().await.unwrap();
+        (0..3).for_each(|node| cluster.crash(node));
+        (0..3).for_each(|node| cluster.restart(node));
+        let client = cluster.connect(2, "/live").await.unwrap();
+        let mut copy = client.shared_state::<Entries>("/map/1").await.unwrap();
+        while copy.current().unwrap() != entries([("kept", 2)]) {
+            copy.changed().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_client_shows_its_change_at_once_and_has_the_write_when_it_is_answered() {
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let show = |entries: &mut Entries, (key, _): (String, u32)| _ = entries.insert(key, 0);
+        let copy = client.shared_state("/map/1").reduce(SET, show).await.unwrap();
+        for value in 1..20 {
+            let mut watching = copy.clone();
+            let pending = async {
+                while watching.state().get("a") != Some(&0) {
+                    watching.changed().await.unwrap();
+                }
+            };
+            let (changed, ()) = tokio::join!(copy.change::<()>("set", ("a", value)), pending);
+            changed.unwrap();
+            assert_eq!(copy.current().unwrap(), entries([("a", value)]));
+        }
+        let refused = client.shared_state::<Entries>("/map/secret").await.unwrap_err();
+        assert_eq!(refused.code(), Some("no"));
+    });
+}
+
+#[test]
+fn a_client_drops_a_write_that_has_died_with_its_node() {
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let mut copy = client.shared_state::<Entries>("/map/1").await.unwrap();
+        sleep(Duration::from_secs(200)).await; // The checksums of a quiet map have become rare.
+        (1..3).for_each(|peer| cluster.cut(0, peer));
+        cluster.topic(0, "/map/1").unwrap().map().set("lost", &1).await.unwrap();
+        copy.changed().await.unwrap();
+        assert_eq!(copy.current().unwrap(), entries([("lost", 1)]));
+
+        cluster.crash(0);
+        timeout(Duration::from_secs(20), copy.changed()).await.unwrap().unwrap();
+        assert_eq!(copy.current().unwrap(), entries([]));
+    });
+}
+
+#[test]
+fn a_full_map_refuses_and_leaves_room_for_others() {
+    let cluster = builder().core_limits(|limits| limits.maps.keys = 2).start().unwrap();
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let [full, other] =
+            [client.subscribe("/map/1").await.unwrap(), client.subscribe("/map/2").await.unwrap()];
+        for key in ["a", "b", "b"] {
+            full.call::<()>("set", (key, 1)).await.unwrap();
+        }
+        assert_eq!(full.call::<()>("set", ("c", 1)).await.unwrap_err().code(), Some("map_full"));
+        assert_eq!(
+            other.call::<()>("set", ("", 1)).await.unwrap_err().code(),
+            Some("invalid_data")
+        );
+        other.call::<()>("set", ("c", 1)).await.unwrap();
+
+        let map = cluster.topic(0, "/map/1").unwrap().map::<u32>();
+        let error = map.set("c", &1).await.unwrap_err().to_string();
+        assert!(
+            error.contains("/map/1 has 2 of at most 2 keys")
+                && error.contains("`Limits::map_keys`"),
+            "{error}"
+        );
+        map.remove("a").await.unwrap();
+        map.set("c", &1).await.unwrap();
+        assert_eq!(map.entries().await, Ok(entries([("b", 1), ("c", 1)])));
+    });
+}
+
+#[test]
+fn a_client_loads_at_most_ten_thousand_keys() {
+    let cluster =
+        builder().nodes(1).core_limits(|limits| limits.maps.keys = 20_000).start().unwrap();
+    cluster.run(async {
+        let map = cluster.topic(0, "/map/1").unwrap().map::<u32>();
+        for key in 0..10_000 {
+            map.set(key, &key).await.unwrap();
+        }
+        let client = cluster.connect(0, "/live").await.unwrap();
+        assert_eq!(client.shared_state::<Entries>("/map/1").await.unwrap().state().len(), 10_000);
+        map.set("one more", &0).await.unwrap();
+        assert_eq!(
+            client.shared_state::<Entries>("/map/1").await.unwrap_err().code(),
+            Some("too_large")
+        );
+    });
+}
+
+#[tokio::test]
+async fn a_channel_with_a_map_keeps_nothing_else() {
+    let map = || Channel::new(anyone).map();
+    let load = async || Ok(Versioned::unversioned(1));
+    for channel in [map().load(load), map().last_value(), map().history(History::default())] {
+        let builder = Node::builder("maps").mount(App::new().channel("/map", channel));
+        let error = format!("{:?}", builder.start().await.unwrap_err());
+        assert!(error.contains("a channel with `map` has no"), "{error}");
+    }
+}

@@ -1,0 +1,37 @@
+//! Goal: a map ends the same on all nodes, and keeps the right values.
+//!
+//! | rule | says |
+//! |---|---|
+//! | `equal` | at rest, all nodes have the same entries, sizes and checksums |
+//! | `revived` | no value survives a write or a removal whose node had seen it |
+//! | `vanished` | a write that a disk or a peer has stored stays, unless a write that it had not seen beats it |
+//! | `latest` | with right clocks and all tombstones, the latest stored write wins |
+//!
+//! Method: many clusters of three or four nodes in virtual time, which write and remove a few keys. Nodes are killed
+//! before their disks and peers have everything, and start from disks of any age. Links are cut and slow, clocks are
+//! wrong, and journals and tombstones are few. Some clusters restart more often than positions remember.
+//!
+//! `SEED=n` runs one seed and prints its steps. `MAPS=n` and `FIRST=n` choose others than the first 2,000.
+
+mod driver;
+#[path = "maps/rules.rs"]
+mod rules;
+mod seeds;
+#[path = "maps/world.rs"]
+mod world;
+
+use world::{Plan, World};
+
+#[test]
+fn maps_end_equal_and_keep_the_right_values() {
+    let results = seeds::run(seeds::chosen("MAPS", 2_000), |seed| {
+        let mut world = World::new(seed, Plan::of(seed));
+        world.run();
+        rules::check(&world).map_err(|broken| (seed, broken))
+    });
+    let failures: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    for (seed, broken) in failures.iter().take(12) {
+        println!("seed {seed}, {:?}: {broken:.400}", Plan::of(*seed));
+    }
+    assert!(failures.is_empty(), "{} seeds have failed", failures.len());
+}
