@@ -35,6 +35,8 @@ const STEP: Duration = Duration::from_millis(50);
 /// How many clients act before the nodes hear of each other.
 const BURST: usize = 1_000;
 
+const MAP_KEYS: usize = 100_000;
+
 /// How much a link takes from a lane at once.
 const BATCH_BYTES: usize = 64 << 10;
 
@@ -68,6 +70,12 @@ fn main() {
     }
     if is_chosen("end of a wait") {
         end_a_wait(2 * arguments.topics);
+    }
+    for maps in [1, 10_000] {
+        let name = format!("{MAP_KEYS} keys in {maps} maps");
+        if is_chosen(&name) {
+            fill_maps(&name, maps);
+        }
     }
 }
 
@@ -154,9 +162,41 @@ fn end_a_wait(sessions: usize) {
     cluster.report("end of a wait");
 }
 
+/// A node fills maps and dies. The measured node hands them to a new one. Then another joins, and empties them.
+fn fill_maps(name: &str, maps: usize) {
+    let [dying, new] = [3, 4].map(NodeId::from_bits);
+    let mut cluster = Cluster::new(&[dying], false);
+    let value = format!("{:?}", "v".repeat(100));
+    cluster.write_maps(dying, maps, Some(&value));
+    cluster.cores.remove(&dying);
+    cluster.declare_dead(dying);
+    cluster.pass(DEAD_KEPT * 3);
+    cluster.call(MEASURED, "copy_of", |core, _| core.replica().maps().copy_of(&topic(0)));
+    cluster.report(&format!("{name}, their writer dies"));
+
+    cluster.add(new, false);
+    cluster.pass(Duration::from_secs(30));
+    cluster.report(&format!("{name}, a node joins"));
+
+    cluster.cores.remove(&MEASURED);
+    cluster.declare_dead(MEASURED);
+    cluster.measured = NodeId::from_bits(5);
+    cluster.add(cluster.measured, false);
+    cluster.pass(Duration::from_secs(30));
+    assert_eq!(cluster.core(cluster.measured).replica().maps().total().keys, MAP_KEYS);
+    cluster.report(&format!("{name}, on the node that joins"));
+
+    cluster.write_maps(cluster.measured, maps, None);
+    cluster.report(&format!("{name}, all are removed"));
+    cluster.now += Duration::from_secs(24 * 60 * 60);
+    cluster.pass(Duration::from_secs(60));
+    cluster.report(&format!("{name}, a day later"));
+}
+
 /// Linked nodes, and what the measured one has done.
 struct Cluster {
     cores: BTreeMap<NodeId, Core>,
+    measured: NodeId,
     now: Instant,
     /// The longest call of each function since the last report.
     longest: BTreeMap<&'static str, Duration>,
@@ -167,26 +207,50 @@ struct Cluster {
 impl Cluster {
     #[expect(clippy::disallowed_methods, reason = "virtual time needs an instant to count from")]
     fn new(further: &[NodeId], has_history: bool) -> Self {
-        let now = Instant::now();
-        let mut cores = BTreeMap::<NodeId, Core>::new();
+        let mut cluster = Self {
+            cores: BTreeMap::new(),
+            measured: MEASURED,
+            now: Instant::now(),
+            longest: BTreeMap::new(),
+            begun: 0,
+        };
         for &node in [MEASURED, PEER].iter().chain(further) {
-            let limits = CoreLimits { dead_kept: DEAD_KEPT, ..CoreLimits::default() };
-            let mut core = Core::new(node, limits);
-            if has_history {
-                let pattern = "/room/{number}".parse().expect("the pattern is valid");
-                core.set_history(vec![(pattern, History::default())], now);
-            }
-            for (&other, peer) in &mut cores {
-                core.handle_link_up(other, peer.replica().applied().clone(), now);
-                peer.handle_link_up(node, core.replica().applied().clone(), now);
-            }
-            // A node's first operation after a retirement would bring a snapshot.
-            core.publish(&topic(0), Recipients::Everyone, "m".into(), now).expect("there is room");
-            cores.insert(node, core);
+            cluster.add(node, has_history);
         }
-        let mut cluster = Self { cores, now, longest: BTreeMap::new(), begun: 0 };
         cluster.pass(Duration::from_secs(2));
         cluster
+    }
+
+    fn add(&mut self, node: NodeId, has_history: bool) {
+        let now = self.now;
+        let mut limits = CoreLimits { dead_kept: DEAD_KEPT, ..CoreLimits::default() };
+        limits.maps.keys = limits.maps.total_keys;
+        limits.maps.bytes = limits.maps.total_bytes;
+        let mut core = Core::new(node, limits);
+        if has_history {
+            let pattern = "/room/{number}".parse().expect("the pattern is valid");
+            core.set_history(vec![(pattern, History::default())], now);
+        }
+        for (&other, peer) in &mut self.cores {
+            core.handle_link_up(other, peer.replica().applied().clone(), now);
+            peer.handle_link_up(node, core.replica().applied().clone(), now);
+        }
+        // A node's first operation after a retirement would bring a snapshot.
+        core.publish(&topic(0), Recipients::Everyone, "m".into(), now).expect("there is room");
+        self.cores.insert(node, core);
+    }
+
+    /// Sets or removes all keys.
+    fn write_maps(&mut self, node: NodeId, maps: usize, value: Option<&str>) {
+        for number in 0..MAP_KEYS {
+            let (topic, key) = (topic(number % maps), session(number).to_string());
+            let write = |core: &mut Core, now| core.write_map(&topic, &key, value, now);
+            self.call(node, "write_map", write).expect("there is room");
+            if number % BURST == 0 {
+                self.pass(STEP);
+            }
+        }
+        self.pass(Duration::from_secs(5));
     }
 
     fn core(&mut self, node: NodeId) -> &mut Core {
@@ -201,7 +265,7 @@ impl Cluster {
         act: impl FnOnce(&mut Core, Instant) -> T,
     ) -> T {
         let now = self.now;
-        if node != MEASURED {
+        if node != self.measured {
             return act(self.core(node), now);
         }
         let before = thread_time();
@@ -272,7 +336,7 @@ impl Cluster {
     }
 
     fn begin_pushes(&mut self) {
-        while let Some(event) = self.core(MEASURED).outputs().events.pop_front() {
+        while let Some(event) = self.core(self.measured).outputs().events.pop_front() {
             if let CoreEvent::Pushed { session, .. } = event {
                 let begin = |core: &mut Core, now| core.begin_push(session.id, now);
                 self.begun += usize::from(self.call(MEASURED, "begin_push", begin).is_some());

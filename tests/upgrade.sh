@@ -9,6 +9,7 @@
 # one after the other, and starts the current `chat` on its store. It fails if a message is lost or comes twice, or if
 # the nodes do not form one cluster after each step. Then `upgrade-licensed.sh` runs both versions under a licence.
 # `upgrade.mjs` also upgrades an `App` while clients make calls. That needs Node, and `npm ci --prefix tests/clients`.
+# `upgrade-maps.mjs` takes a map through an upgrade and a rollback.
 # From 0.2.1 on, a test also lets both versions share a database while its schema is updated. That needs PostgreSQL.
 #
 # `bash .ci/release upgrade` runs this for the oldest and the newest commit in `RELEASED`. The commit's programs stay
@@ -70,7 +71,7 @@ fi
 # These options are those of `tests/all.sh --build`, whose build is used again.
 if [[ -z ${EXAMPLES_ARE_BUILT:-} ]]; then
     cargo build --workspace --all-features --profile "$profile" \
-        --example chat --example license --example torture --bin released-app
+        --example chat --example license --example torture --bin released-app --bin map-site
 fi
 
 "$current/examples/torture" --upgrade-from "$old_chat" \
@@ -80,6 +81,7 @@ fi
 script=${commit:0:8}
 [[ -d tests/released/script/$script ]] || script=f73b5736
 node tests/clients/drivers/script/upgrade.mjs "$old_app" "$current/released-app" "$script"
+node tests/clients/drivers/script/upgrade-maps.mjs "$old_app" "$current/map-site"
 
 if has_postgres; then
     RELEASED_ORDERS=$old_orders cargo test --workspace --all-features --profile "$profile" --test external \

@@ -236,12 +236,14 @@ impl<'a> Polls<'a> {
                 self.shared.transmit.notified().await;
                 continue;
             };
-            let began = clock::now();
+            let (began, session) = (clock::now(), self.session());
             let answer = self.send_post(&mut requests, &post, within).await;
             // A post that has used up its time gets more when it is sent again.
             within = ((clock::now() - began) * 2).clamp(ANSWER_WITHIN, ConnectTimeout::LONGEST);
             let Post { body, pushes, series, .. } = post;
             match answer {
+                // What an earlier session has stored is answered there, where the client does not hear it.
+                _ if self.session() != session => self.resend_pushes(),
                 Ok(answer) if answer.status == StatusCode::OK => {
                     if series.is_some() {
                         unconfirmed = None;

@@ -27,6 +27,12 @@ async fn the_page_of_hello_fits_a_phone_and_outlives_its_nodes_in_time() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn the_page_of_plant_stops_a_machine_and_keeps_its_alarm_through_a_kill_of_all_nodes() {
+    drive("plant", "plant").await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_page_of_the_readme_outlives_its_node_and_misses_nothing() {
     drive("readme", "rooms").await;
 }

@@ -93,10 +93,15 @@ export class Line {
     const kind = kindOf(head);
     this.requests.push({ kind, head, at: performance.now() });
     const answer = this.intercept(kind, path);
-    const body = answer?.body ?? "";
     if (answer === HANG) this.#hanging.add(near);
-    else if (answer) near.end(`HTTP/1.1 ${answer.head ?? answer}\r\nContent-Length: ${body.length}\r\nConnection: close\r\n\r\n${body}`);
+    else if (typeof answer === "string") near.end(response({ head: answer, body: "" }));
+    else if (answer) near.end(response(answer));
   }
+}
+
+/** @type {(answer: { head: string, body: string }) => string} */
+function response({ head, body }) {
+  return `HTTP/1.1 ${head}\r\nContent-Length: ${body.length}\r\nConnection: close\r\n\r\n${body}`;
 }
 
 /** @type {(head: string) => Kind} */
