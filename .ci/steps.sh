@@ -75,7 +75,7 @@ RELEASED=(f73b5736 0c105a58)
 
 # The tests of `tests/whole` that take `FIRST` and `SEEDS`.
 WHOLE_RUNS=(absences::nothing apart:: channels::rights deploys::ready deploys::stops::each honest::nodes keys::
-    licensed::a_customer nodes_agree ordinary:: pushes::each silence::nodes_that_start transports::every)
+    licensed::a_customer maps:: nodes_agree ordinary:: pushes::each silence::nodes_that_start transports::every)
 
 # Runs tests of `tests/proto`.
 test_core() {

@@ -352,3 +352,27 @@ fn the_joins_of_a_crowd_that_connects_wait_together() {
     cluster.run_for(SECOND / 4);
     assert!(crowd.iter().all(SocketIoClient::is_connected));
 }
+
+#[cfg(feature = "live")]
+#[test]
+fn a_client_hears_the_writes_of_a_map_and_nothing_else() {
+    use exosphere::live::{App, Channel, anyone};
+
+    let app = App::new().channel("/hall", Channel::new(anyone).map());
+    let cluster = Cluster::builder(7).mount(app).socket_io(SocketIo::new).start().unwrap();
+    let client = cluster.socket_io_client(0, "/hall", json!({}));
+    cluster.run_for(SECOND);
+    cluster.run(async {
+        let map = cluster.topic(1, "/hall").unwrap().map();
+        map.set("press", &70).await.unwrap();
+        map.remove("press").await.unwrap();
+    });
+    cluster.run_for(25 * SECOND);
+
+    let heard = client.received();
+    let names: Vec<_> = heard.iter().map(|(name, _)| name.as_str()).collect();
+    assert_eq!(names, ["map:set", "map:remove"]);
+    let [set, removal] = [0, 1].map(|index| heard[index].1.parse::<Value>().unwrap());
+    assert_eq!(json!([set["key"], set["value"], removal["key"]]), json!(["press", 70, "press"]));
+    assert!(set["order"].as_str() < removal["order"].as_str());
+}

@@ -8,6 +8,8 @@ mod console;
 mod explain;
 mod license_mistakes;
 mod licenses;
+#[cfg(feature = "live")]
+mod maps;
 #[cfg(feature = "cli")]
 mod members;
 mod metrics;

@@ -325,6 +325,8 @@ async fn the_console_leads_from_a_name_to_the_reason_for_a_missed_notification()
         a.node.cluster().user(format!("visitor{number}")).send("hello").await.unwrap();
     }
     topic.publish("moved").await.unwrap();
+    let alarms = b.node.topic("/alarms/7").unwrap().map();
+    alarms.set("press-7", &json!({ "text": "<b>Too hot</b>", "degrees": 92 })).await.unwrap();
     topic.publish_every("digest", Duration::from_secs(3_600), "news").await.unwrap();
     b.node.cluster().stream("answer/41").unwrap().start().await.unwrap().fail("no model").await;
     let mut writer = b.node.cluster().stream("answer/42").unwrap().start().await.unwrap();

@@ -6,6 +6,7 @@ mod health;
 mod history;
 mod inbox;
 mod keys;
+mod maps;
 mod nginx;
 mod phone;
 mod positions;

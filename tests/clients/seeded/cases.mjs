@@ -54,6 +54,25 @@ const CASES = {
     assert.deepEqual([client.state, client.error, handled()], ["connected", null, ["ana: hello"]]);
   },
 
+  async "a subscription whose POST is answered after the end of its session is made again"({ open, clock, cluster, line }) {
+    const { client } = await open({ transports: ["long-polling"] });
+    const heard = [];
+    client.subscribe("/project/a", { onMessage: (text) => heard.push(text) });
+    await clock.pass(1000);
+    [line.postMs, cluster.guardMs] = [1500, 700];
+    for (let times = 0; times < 2; times += 1) {
+      // This ends the open poll, so the next one finds no session.
+      cluster.write({});
+      await clock.pass(1);
+      cluster.forgetSessions();
+      await clock.pass(500);
+    }
+    await clock.pass(5000);
+    cluster.publish("/project/a", "later");
+    await clock.pass(1000);
+    assert.deepEqual(heard, ["later"]);
+  },
+
   async "a redirect stays the reason why a page is not connected"({ open, clock, line }) {
     const { client } = await open();
     line.set("redirect");

@@ -219,7 +219,7 @@ class HttpConnection {
   #isPostingFleeting = false;
   #openedAt = now();
   #heartbeatSentAt = now();
-  /** When the last new session began, the pause after it, and whether that is still due. Each session has its own. */
+  /** When the last new session began, the pause after it, and whether that is still due. */
   #restart = { at: -Infinity, pauseMs: 0, isDue: false };
   /** Twice the duration of the last short POST. `authenticate` and the guards run for each POST. */
   expectedPostMs = 0;
@@ -517,12 +517,10 @@ class HttpConnection {
     const confirmation = length <= this.#batchLimit ? this.#confirmation : null;
     if (confirmation !== null) lines.unshift(confirmation.text);
     if (lines.length === 0) return null;
-    const session = this.#restart;
     const answer = await this.#postBody(lines.join("\n"), length < SHORT_POST, () =>
       this.#pushes.slice(0, count).some(isSettled),
     );
-    // What an earlier session has stored is answered there, where the client does not hear it.
-    if (answer === null || this.#isClosed || this.#restart !== session) return null;
+    if (answer === null || this.#isClosed) return null;
     const { ok, status, code, text, why = "the answer is not from a node", waitMs = 0 } = answer;
     if (status === 413 && count > 0) return this.#handleTooLarge(count, length);
     if (code === 1002) this.#handleLoss({ code, why });

@@ -17,6 +17,7 @@ await run(600_000, async () => {
     const page = await openConsole(browser, control, complaints, { viewport: PHONE });
     await explainsMissedNotifications(page, complaints);
     await showsTopicsAndLists(page);
+    await showsAMap(page, complaints);
     await stopsAStream(page, complaints);
     await showsDifferences(page, complaints);
     await saysThatMoreMatch(page);
@@ -74,6 +75,19 @@ async function showsTopicsAndLists(page) {
   await page.waitForSelector(".figure:has-text('Pending') .figure-value:text-is('0')");
   await look(page, "topic");
   await visit(page, "#/overview", ".figure:has-text('Pending') .figure-value:text-is('0')");
+}
+
+/**
+ * @param {Page} page
+ * @param {string[]} complaints
+ */
+async function showsAMap(page, complaints) {
+  await visit(page, "#/maps", "tr:has-text('/alarms/7'):has-text('1 of 10,000')");
+  await look(page, "maps");
+  await page.click("a:text-is('/alarms/7')");
+  await page.waitForSelector("tr:has-text('press-7'):has-text('<b>Too hot</b>')");
+  await examine(page, "map", complaints);
+  await look(page, "map");
 }
 
 /**

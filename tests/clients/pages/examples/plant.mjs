@@ -1,15 +1,29 @@
-// The example `plant`: a machine gets hot, the page stops it, and the alarm outlives a kill of all nodes.
+// The example `plant`: a machine gets hot, the page stops it, and the alarm outlives a kill of all nodes. React's
+// hook follows the alarms too.
 //
 //   node pages/examples/plant.mjs PROGRAM [--chromium PATH]
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { readArguments, run } from "../../support/clients.mjs";
-import { home, reservedPort, start, startNode } from "../../support/processes.mjs";
+import { bundle, home, reservedPort, start, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
 const { named } = readArguments("PROGRAM", 1);
 const program = process.argv[2];
+
+const REACT_PAGE = `
+  import { createRoot } from "react-dom/client";
+  import { ExosphereProvider, useSharedState } from "exosphere/react";
+
+  const reducers = {};
+  function Alarms() {
+    const { state = {} } = useSharedState("/alarms", reducers);
+    return Object.keys(state).map((machine) => <p key={machine}>Hook: {machine}</p>);
+  }
+  const root = createRoot(document.querySelector("main").appendChild(document.createElement("aside")));
+  root.render(<ExosphereProvider url="/live?user=react"><Alarms /></ExosphereProvider>);
+`;
 
 // The nodes keep their stores there.
 process.env.TMPDIR = home;
@@ -47,6 +61,10 @@ await run(180_000, async () => {
   await page.getByText("The machine is offline, and will not stop.").waitFor();
   await page.getByRole("button", { name: "Clear" }).click();
   await alarm.waitFor({ state: "hidden" });
+
+  start(program, ["machine", "saw-2", addrs[0]]);
+  await page.addScriptTag({ content: await bundle(REACT_PAGE, { format: "iife" }) });
+  await page.getByText("Hook: saw-2").waitFor();
   await browser.close();
   return {};
 });
