@@ -7,8 +7,6 @@
 )]
 pub(crate) mod event;
 #[cfg(any(feature = "client", feature = "live"))]
-pub(crate) mod map_event;
-#[cfg(any(feature = "client", feature = "live"))]
 pub(crate) mod question;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod refusal;

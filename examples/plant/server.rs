@@ -63,7 +63,7 @@ pub(crate) async fn raise_alarms(node: &Node) -> Result {
         if let Some(degrees @ TOO_HOT_DEGREES..) = change.value
             && alarms.get(&change.key).await?.is_none()
         {
-            alarms.set(&change.key, &format!("reached {degrees} °C")).await?;
+            alarms.set(&change.key, &format!("reached {degrees} \u{b0}C")).await?;
         }
     }
     Ok(())

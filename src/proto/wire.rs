@@ -26,6 +26,8 @@ mod frequent;
 mod hello;
 #[cfg(feature = "sim")]
 mod later;
+#[cfg(any(feature = "client", feature = "live"))]
+pub(crate) mod map_event;
 pub mod maps;
 mod part;
 #[cfg(any(feature = "client", feature = "node"))]

@@ -35,7 +35,8 @@ const BACKOFF: Backoff = Backoff::from_millis(125, 5_000);
 /// Loads a state's version over HTTP, and the state too unless its version is `known`. Retries until a node answers or
 /// refuses, or until no data has arrived for `within`.
 ///
-/// If the state is a map, also returns its entries. Passes each failure to `on_failure`, except a first quick one, which is normal when the client changes nodes.
+/// If the state is a map, also returns its entries. Passes each failure to `on_failure`, except a first quick one, which
+/// is normal when the client changes nodes.
 pub(super) async fn load<S: DeserializeOwned>(
     channel: &Channel,
     Request { known, rows }: Request,
@@ -78,10 +79,7 @@ pub(super) async fn load<S: DeserializeOwned>(
                     if rows.is_page() && !json["cursor"].is_string() {
                         return Err(refused("on this node, the state is no list"));
                     }
-                    let state = json.get("state").map(parse_state).transpose()?;
-                    let map = MapCopy::of_load(&json);
-                    let version = if map.is_some() { 0 } else { version };
-                    return Ok((Loaded { version, state, start: json["start"].as_i64() }, map));
+                    return read_load(version, &json);
                 }
                 failure = answer.refusal.as_deref().cloned();
                 // A node has accepted the channel, so only another version of the application can lack it.
@@ -107,6 +105,17 @@ pub(super) async fn load<S: DeserializeOwned>(
         sleep(with_jitter(wait).min(left(&reader))).await;
     }
     Err(SubscribeError::Ended)
+}
+
+fn read_load<S: DeserializeOwned>(
+    version: u64,
+    json: &Value,
+) -> Result<(Loaded<S>, Option<MapCopy>), SubscribeError> {
+    let state = json.get("state").map(parse_state).transpose()?;
+    let map = MapCopy::of_load(json);
+    // A map's version is its checksum, which does not rise.
+    let version = if map.is_some() { 0 } else { version };
+    Ok((Loaded { version, state, start: json["start"].as_i64() }, map))
 }
 
 pub(super) fn parse_state<S: DeserializeOwned>(state: &Value) -> Result<S, SubscribeError> {

@@ -11,7 +11,10 @@ use std::{
 
 use serde_json::{Map, Value};
 
-use crate::{id::SortKey, message::map_event::MapEvent, proto::wire::maps::Checksum};
+use crate::{
+    id::SortKey,
+    proto::wire::{map_event::MapEvent, maps::Checksum},
+};
 
 /// The least time between two states, for each key. A state is a whole copy, so a large one comes less often.
 const PAUSE_PER_KEY: Duration = Duration::from_micros(5);

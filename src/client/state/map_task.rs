@@ -23,7 +23,8 @@ use super::{
 use crate::{
     base::clock,
     client::{errors::SubscribeError, inbox::Event},
-    message::{Message, map_event::MapEvent},
+    message::Message,
+    proto::wire::map_event::MapEvent,
 };
 
 /// The numbers of the client's changes that are answered. They stay pending until the task has applied the events that

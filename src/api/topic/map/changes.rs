@@ -21,8 +21,10 @@ use crate::{
     },
     base::clock,
     id::SortKey,
-    message::map_event::MapEvent,
-    proto::{StartAt, wire::maps::Checksum},
+    proto::{
+        StartAt,
+        wire::{map_event::MapEvent, maps::Checksum},
+    },
 };
 
 /// How often an idle reader compares its checksum with that of the map.

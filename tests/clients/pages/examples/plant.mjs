@@ -39,13 +39,13 @@ await run(180_000, async () => {
   await page.getByText("No machine has reported yet.").waitFor();
 
   const machine = start(program, ["machine", "press-7", addrs[1]]);
-  const alarm = page.getByText(/^Alarm: reached \d+ °C$/);
+  const alarm = page.getByText(/^Alarm: reached \d+ \u00b0C$/);
   await alarm.waitFor();
   const raised = await alarm.textContent();
   const stop = page.getByRole("button", { name: "Stop" });
   await stop.click();
   await page.getByText("press-7 has stopped.").waitFor();
-  await page.getByText("20 °C").waitFor();
+  await page.getByText("20 \u00b0C").waitFor();
   assert.equal(await page.evaluate("document.documentElement.scrollWidth"), 375);
 
   const [status] = await once(start(program, [`127.0.0.1:${await reservedPort()}`], { log: "third" }), "exit");
@@ -55,7 +55,7 @@ await run(180_000, async () => {
   await Promise.all(nodes.map((node) => node.kill()));
   nodes = await startNodes();
   await page.goto(nodes[1].url);
-  await page.getByText("20 °C").waitFor();
+  await page.getByText("20 \u00b0C").waitFor();
   assert.equal(await alarm.textContent(), raised);
   await stop.click();
   await page.getByText("The machine is offline, and will not stop.").waitFor();

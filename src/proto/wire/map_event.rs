@@ -1,12 +1,14 @@
-//! Reads the events of a [map](crate::proto::wire::maps).
+//! Reads the events of a [map](super::maps).
 
 use std::borrow::Cow;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{Message, event::Named};
-use crate::id::SortKey;
+use crate::{
+    id::SortKey,
+    message::{Message, event::Named},
+};
 
 /// A write or a removal, as the readers of its topic get it.
 #[derive(Debug)]
