@@ -260,6 +260,10 @@ fn limits(limits: &proto::CoreLimits, node_limits: &Limits) -> LimitsReport {
         partial_bytes: node_limits.partial_bytes,
         heartbeat_ms: millis(node_limits.heartbeat),
         idle_connection_ms: millis(node_limits.idle_connection),
+        map_keys: limits.maps.keys,
+        map_bytes: limits.maps.bytes,
+        total_map_keys: limits.maps.total_keys,
+        total_map_bytes: limits.maps.total_bytes,
     }
 }
 

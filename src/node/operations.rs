@@ -233,6 +233,10 @@ fn patched(before: Limits, patch: &LimitsPatch) -> Limits {
         topics: patch.topics.unwrap_or(before.topics),
         unread_for: time(patch.unread_for_ms, before.unread_for),
         idle_connection: time(patch.idle_connection_ms, before.idle_connection),
+        map_keys: patch.map_keys.unwrap_or(before.map_keys),
+        map_bytes: patch.map_bytes.unwrap_or(before.map_bytes),
+        total_map_keys: patch.total_map_keys.unwrap_or(before.total_map_keys),
+        total_map_bytes: patch.total_map_bytes.unwrap_or(before.total_map_bytes),
         ..before
     }
 }

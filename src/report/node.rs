@@ -148,6 +148,14 @@ pub struct LimitsReport {
     pub heartbeat_ms: u64,
     /// How long a connection stays open without a request.
     pub idle_connection_ms: u64,
+    /// Maximum number of keys in a map.
+    pub map_keys: usize,
+    /// Maximum size of a map, in bytes.
+    pub map_bytes: usize,
+    /// Maximum number of keys in all maps together.
+    pub total_map_keys: usize,
+    /// Maximum size of all maps together, in bytes.
+    pub total_map_bytes: usize,
 }
 
 /// A node's journal, and how far the node has replicated other journals.
@@ -400,6 +408,18 @@ pub struct LimitsPatch {
     /// How long a connection stays open without a request, from a second to a day.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_connection_ms: Option<u64>,
+    /// Maximum number of keys in a map.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub map_keys: Option<usize>,
+    /// Maximum size of a map, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub map_bytes: Option<usize>,
+    /// Maximum number of keys in all maps together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total_map_keys: Option<usize>,
+    /// Maximum size of all maps together, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total_map_bytes: Option<usize>,
 }
 
 /// A [bridge](crate::Builder::bridge), as one node or the whole cluster sees it.

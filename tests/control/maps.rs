@@ -28,6 +28,6 @@ async fn maps_are_listed_with_their_entries_and_warn_before_they_refuse() {
     let warning = || tower.node.report().warnings.into_iter().find(|it| it.kind == "maps");
     until("the node warns", || warning().is_some()).await;
     assert!(warning().unwrap().message.contains("/hall/1 has 4 of at most 5 keys"));
-    map("/hall/1").remove("press 0").await.unwrap();
+    tower.act("PATCH", "/api/v1/limits", Some(json!({ "map_keys": 10 }))).await;
     until("the warning ends", || warning().is_none()).await;
 }
