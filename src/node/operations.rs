@@ -162,7 +162,7 @@ pub(crate) enum NodeChange {
     /// Put the filters into this order.
     OrderFilters(Vec<String>),
     /// Change limits.
-    Limits(LimitsPatch),
+    Limits(Box<LimitsPatch>),
     /// Change the interval of heartbeats, in milliseconds, for clients that connect from now on.
     Heartbeat(u64),
     /// Switch a route to another handler.

@@ -188,7 +188,7 @@ async fn change_limits(
     Json(patch): Json<LimitsPatch>,
 ) -> Result<Json<Outcomes>, Problem> {
     let target = serde_json::to_string(&patch).unwrap_or_default();
-    let change = OperatorRequest::Change(NodeChange::Limits(patch));
+    let change = OperatorRequest::Change(NodeChange::Limits(Box::new(patch)));
     operator.apply("change limits", &target, target_nodes, &change).await
 }
 
