@@ -569,9 +569,10 @@ export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends P
    * many requests, so it must be valid more than once. With a token, the client is never a guest: if the sign-in names
    * no user, the state becomes `unauthorized`. Null, undefined and "" mean no token.
    *
-   * A function is called for each attempt until a node accepts its token. It is called again before that expires, after
-   * `renew`, when a node refuses or closes the connection, and while none can be reached. If it fails or takes 10 s,
-   * `onError` gets the error, and the client tries again. After a timeout, the next call gets more time.
+   * A function is called again before its token expires, after `renew`, when a node refuses or closes the connection, and
+   * at pauses of up to 30 s while none can be reached. If it fails or takes 10 s, `onError` gets the error, and the client
+   * tries again. Meanwhile it uses the last token, until that expires or is refused, or you call `renew`. So return null
+   * for a user who has signed out.
    *
    * Requests to another origin need preflights. A page that is left sends its last calls by its WebSocket, or else by
    * `fetch` with `keepalive`, which older browsers may abort.

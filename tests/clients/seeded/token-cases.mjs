@@ -22,6 +22,64 @@ export const TOKENS_ON_EACH_TRANSPORT = {
     assert.deepEqual([counts, world.handled(), errors], [[1, 2, 3], Array(3).fill("bob: a"), []]);
   },
 
+  async "a valid token keeps a page online while its function fails or hangs, and is replaced later"(world) {
+    const { clock, cluster, line } = world;
+    const outage = async () => (line.set("down"), await clock.pass(3000), line.set(null));
+    const drain = () => cluster.sendAway(1001, "draining");
+    cluster.knowsExpiry = true;
+    for (const fail of [() => Promise.reject(new Error("down")), () => new Promise(() => {})]) {
+      let [isDown, given] = [false, 0];
+      const token = () => (isDown ? fail() : ((given += 1), tokenOf({ user: "bob", until: clock.now + 900_000 })));
+      const { client } = await world.open({ token });
+      isDown = true;
+      for (const interrupt of [outage, drain, () => cluster.recheck("bob")]) {
+        await interrupt();
+        client.push("a");
+        await clock.pass(5000);
+        assert.deepEqual([client.state, cluster.handled.splice(0).length], ["connected", 1]);
+      }
+      isDown = false;
+      await clock.pass(120_000);
+      assert.equal(given, 2);
+      client.close();
+    }
+  },
+
+  async "a token's function is asked sparingly while the page is offline"({ open, clock, line }) {
+    for (const works of [true, false]) {
+      let asked = 0;
+      const { client } = await open({ token: () => (asked++ === 0 || works ? ANA : Promise.reject(new Error("down"))) });
+      line.set("down");
+      await clock.pass(3000);
+      assert.ok(asked <= 4, `${asked} times`);
+      await clock.pass(147_000);
+      assert.ok(asked <= 12, `${asked} times`);
+      line.set(null);
+      await clock.pass(10_000);
+      assert.equal(client.state, "connected");
+      client.close();
+    }
+  },
+
+  async "a renewal that fails is repeated before the token expires"({ open, clock, cluster }) {
+    const states = [];
+    let asked = 0;
+    cluster.knowsExpiry = true;
+    const token = () => (++asked === 2 ? Promise.reject(new Error("down")) : tokenOf({ user: "bob", until: clock.now + 60_000 }));
+    const { errors } = await open({ token, onState: (state) => states.push(state) });
+    await clock.pass(70_000);
+    assert.deepEqual([states, errors, asked], [["connected"], ["down"], 3]);
+  },
+
+  async "a page does not return to its last token after `renew`"({ open, clock, handled }) {
+    let asked = 0;
+    const { client } = await open({ token: () => (asked++ === 0 ? ANA : Promise.reject(new Error("down"))) });
+    client.renew();
+    client.push("of the next user").catch(() => {});
+    await clock.pass(20_000);
+    assert.deepEqual([client.state, handled()], ["reconnecting", []]);
+  },
+
   async "a kept token that is refused is replaced unnoticed"({ open, clock, cluster, line }) {
     const states = [];
     cluster.knowsExpiry = false;

@@ -18,7 +18,7 @@ import { Persistence } from "./client/persistence.js";
 import { Phase } from "./client/phase.js";
 import { Renewal } from "./client/renewal.js";
 import { SingleUseDetector } from "./client/single-use.js";
-import { KeptToken } from "./client/token.js";
+import { encodeToken, KeptToken, pauseAfterAsking } from "./client/token.js";
 import { AdaptiveTimeout, listen, now, pageSize, withTimeout } from "./common.js";
 import { NO_LOGIN } from "./current-user.js";
 import { Dialer } from "./dialing.js";
@@ -33,6 +33,8 @@ import { chooseTransports, TRANSPORTS } from "./transports.js";
 // The initial timeouts of `parameters` or `token`, and of an attempt. A node gives a guard 10 s.
 const LOGIN_TIMEOUT_MS = 10_000;
 const CONNECT_TIMEOUT_MS = 15_000;
+// How long a client without a connection waits for a new token, if it has a valid one.
+const FALL_BACK_AFTER_MS = 2000;
 // In a hidden page, a wait up to this long is skipped.
 const SHORT_WAIT_MS = 100;
 // How long an abandoned request may still reach a node, and take the session from the next connection.
@@ -381,12 +383,33 @@ export class Client {
       const parameters = { ...(await withTimeout(this.#options.parameters?.(), timeout.ms, what, phase.timers)) };
       if (this.#options.token === undefined || this.#phase !== phase) return { parameters };
       what = "the option `token`";
-      const token = await withTimeout(this.#keptToken.get(this.#options.token), timeout.ms, what, phase.timers);
-      return { parameters, token };
+      return { parameters, token: await this.#fetchToken(phase, what) };
     } catch (error) {
       if (error instanceof TimeoutError) timeout.grow();
       if (this.#phase === phase) this.#postman.fail(error);
       return { why: `${what} has failed` };
+    }
+  }
+
+  /**
+   * Returns the token for an attempt, or undefined for a guest. Without a connection, an outdated token is better than none.
+   * @type {(phase: Phase, what: string) => Promise<string | undefined>}
+   */
+  async #fetchToken(phase, what) {
+    const [kept, option] = [this.#keptToken, this.#options.token];
+    if (typeof option !== "function") return encodeToken(option);
+    const mayFallBack = kept.isValid && phase.name !== "open";
+    if ((kept.isValid && !kept.isOutdated) || (mayFallBack && kept.isPaused)) return kept.reuse();
+    kept.handleAsking();
+    try {
+      const ms = mayFallBack ? FALL_BACK_AFTER_MS : this.#timeouts.login.ms;
+      const token = encodeToken(await withTimeout(option(), ms, what, phase.timers));
+      if (this.#phase === phase) kept.replace(token);
+      return token;
+    } catch (error) {
+      if (!mayFallBack || this.#phase !== phase) throw error;
+      if (!(error instanceof TimeoutError)) this.#postman.fail(error);
+      return kept.reuse();
     }
   }
 
@@ -501,11 +524,9 @@ export class Client {
       this.#race.handleConnected();
       this.#liveness.start();
       this.#persistence.storage?.planAdoption();
-      this.#keptToken.keep(this.#phase.token, hello.expires);
-      this.#renewal.plan(this.#phase, hello.expires, () => {
-        this.#keptToken.discard();
-        this.#replaceConnection();
-      });
+      this.#keptToken.handleAccepted(hello.expires);
+      if (this.#keptToken.isOutdated) this.#phase.after(pauseAfterAsking(1), () => this.#renewLogin(2));
+      else this.#renewal.plan(this.#phase, hello.expires, () => this.#renewLogin(1));
       if (this.#dialer.fallback.better.length > 0) this.#planUpgrade();
     }
     const phase = this.#phase;
@@ -575,6 +596,17 @@ export class Client {
     this.#dial(login);
   }
 
+  /**
+   * Replaces the connection by one with a new login. Repeats that while the application fails to give one.
+   * @param {number} timesAsked Including this time.
+   */
+  async #renewLogin(timesAsked) {
+    const phase = this.#phase;
+    this.#keptToken.outdate();
+    await this.#replaceConnection();
+    if (this.#phase === phase) phase.after(pauseAfterAsking(timesAsked), () => this.#renewLogin(timesAsked + 1));
+  }
+
   /** Drops the connection, and connects again at once. The state changes only if that fails. */
   #reconnect() {
     if (this.#phase.connection !== undefined) this.#abandonedAt = now();
@@ -582,7 +614,7 @@ export class Client {
   }
 
   #reconnectWithNewToken() {
-    this.#keptToken.discard();
+    this.#keptToken.outdate();
     this.#reconnect();
   }
 
@@ -621,9 +653,11 @@ export class Client {
     if (name === "open") this.#cutAt = (code ?? status) === undefined ? now() : -Infinity;
     const [dialer, postman] = [this.#dialer, this.#postman];
     const { url, isUnverified } = dialer;
+    const isRefused = status === 401 || status === 403;
+    if (isRefused) this.#keptToken.discard();
     // A node also closes a connection to demand a newer token.
-    if (code !== undefined || status < 500) this.#keptToken.discard();
-    if (name === "dialing" && token !== undefined && this.#keptToken.isReused && (status === 401 || status === 403)) {
+    else if (code !== undefined || status < 500) this.#keptToken.outdate();
+    if (name === "dialing" && token !== undefined && this.#keptToken.isReused && isRefused) {
       dialer.reset(url);
       this.#race.stop();
       this.#prepare();
@@ -658,7 +692,7 @@ export class Client {
     const phase = this.#wait(name === "open" ? dialer.handleLoss(loss, now() - since) : dialer.handleFailure(loss));
     this.#race.handleFailure(dialer.hasTriedAll);
     // A browser hides a refusal that lacks the headers for CORS.
-    if (dialer.hasTriedAll) this.#keptToken.discard();
+    if (dialer.hasTriedAll) this.#keptToken.outdate();
     if (isSuperseded) postman.forgetSession();
     if (isSuperseded) postman.emit("onState", "superseded");
     if (isSingleUse && this.#phase === phase) {

@@ -6,21 +6,71 @@ import { now, toUtf8 } from "../common.js";
 const BEARER_PROTOCOL = "exosphere.bearer";
 // The share of its remaining life for which a token serves further connections.
 const REUSED_SHARE = 0.8;
+const FIRST_PAUSE_MS = 1000;
+const LONGEST_PAUSE_MS = 30_000;
 
-/** Keeps a token that a node has accepted, so that a broken connection needs no new one. */
+/** Returns the pause after the application was asked so many times in a row, without a node accepting a new token. */
+export const pauseAfterAsking = (/** @type {number} */ times) =>
+  Math.min(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2 ** (times - 1));
+
+/**
+ * Keeps the last token of the application's function. A broken connection then needs no new one, and the page stays online
+ * while the function fails.
+ */
 export class KeptToken {
-  /** True if the last attempt has got the kept token. Its refusal then says nothing about the user. */
+  /** True if the last attempt has got a token of earlier times. Its refusal then says nothing about the user. */
   isReused = false;
   /** @type {string | undefined} */
   #token;
-  #until = -Infinity;
+  #outdatedAt = Infinity;
+  #expiresAt = Infinity;
+  #wasAccepted = false;
+  #timesAsked = 0;
+  #pausedUntil = -Infinity;
   /** @type {string | undefined} */
   #recheck;
 
-  /** @type {(token: string | undefined, leftMs?: number) => void} */
-  keep(token, leftMs = Infinity) {
+  /** True if there is a token that no node has refused, and that is not known to have expired. */
+  get isValid() {
+    return this.#token !== undefined && now() < this.#expiresAt;
+  }
+
+  /** True if that token serves only until the application gives a new one. */
+  get isOutdated() {
+    return this.isValid && now() >= this.#outdatedAt;
+  }
+
+  /** True while the application should not be asked again. */
+  get isPaused() {
+    return now() < this.#pausedUntil;
+  }
+
+  /** Records that the application is asked. */
+  handleAsking() {
+    this.#pausedUntil = now() + pauseAfterAsking(++this.#timesAsked);
+  }
+
+  /** @param {string | undefined} token What the application's function has returned. */
+  replace(token) {
     this.#token = token;
-    this.#until = now() + leftMs * REUSED_SHARE;
+    this.#outdatedAt = this.#expiresAt = Infinity;
+    this.isReused = this.#wasAccepted = false;
+  }
+
+  /** @returns {string} */
+  reuse() {
+    this.isReused = this.#wasAccepted || this.isOutdated;
+    return this.#token;
+  }
+
+  /** @param {number} leftMs How long the node accepts the token. */
+  handleAccepted(leftMs = Infinity) {
+    this.#wasAccepted = true;
+    this.#expiresAt = now() + leftMs;
+    if (this.isOutdated) return;
+    this.#outdatedAt = now() + leftMs * REUSED_SHARE;
+    this.#timesAsked = 0;
+    this.#pausedUntil = -Infinity;
   }
 
   /** @type {(recheck?: string) => boolean} Notes a hello's recheck. Returns true if the token in use is older. */
@@ -30,17 +80,13 @@ export class KeptToken {
     return isNew && this.isReused;
   }
 
-  discard() {
-    this.#token = undefined;
+  outdate() {
+    this.#outdatedAt = -Infinity;
   }
 
-  /**
-   * Returns the token for an attempt, or undefined for a guest.
-   * @type {(option: import("../../exosphere.js").Options["token"]) => Promise<string | undefined>}
-   */
-  async get(option) {
-    this.isReused = typeof option === "function" && this.#token !== undefined && now() < this.#until;
-    return this.isReused ? this.#token : encodeToken(typeof option === "function" ? await option() : option);
+  /** Forgets the token, because a node has refused it, or the user may be another one. */
+  discard() {
+    this.#token = undefined;
   }
 }
 
@@ -54,7 +100,7 @@ export function protocolsOf(token) {
  * Returns a token as a header takes it, with one character for each byte of its UTF-8. The error never quotes it.
  * @type {(given: unknown) => string | undefined}
  */
-function encodeToken(given) {
+export function encodeToken(given) {
   const text = given ?? "";
   if (typeof text !== "string" || /[^ -~\x80-\uffff]/.test(text.trim())) {
     throw new TypeError("`token` must be a string without control characters, or a function that returns one");
