@@ -113,7 +113,7 @@ export interface CallOptions {
   key?: string;
   /** After so many ms, the call rejects with a `TimeoutError`, also while the client is offline. It does not begin later, unless its node fails. */
   timeout?: number;
-  /** Rejects the call with the signal's `reason`, and withdraws it unless it has begun. A running handler goes on. */
+  /** Rejects the call with the signal's `reason`, and withdraws it unless it begins before a node hears of that. A running handler goes on. */
   signal?: AbortSignal;
 }
 
@@ -639,6 +639,8 @@ export interface StateView<Value> {
    * of 5,000 rows, and from a refused page until the next connection.
    */
   readonly hasOlder?: boolean;
+  /** True while the state is one that `keepFor` has kept, and no node has confirmed or replaced it yet. */
+  readonly stale?: boolean;
 }
 
 /** Returns the state after a change, and leaves its argument as it is. A change is `pending` until the server has confirmed it. */
@@ -663,6 +665,11 @@ export interface StateOptions<Value> {
    * Followers that share a copy all get the most rows that any of them wants. After deletions, older rows fill the window.
    */
   rows?: number;
+  /**
+   * For how many ms the client keeps the state in memory after this follower has closed. The next follower of the topic
+   * then shows it at once, also offline. Another user or a recheck drops it. Defaults to 0.
+   */
+  keepFor?: number;
   /** Called with each new view. */
   onChange?(view: StateView<Value>): void;
   /** Called if listeners may have missed events. The state itself misses nothing. */

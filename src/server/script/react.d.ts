@@ -85,6 +85,8 @@ export interface UseStateOptions<T = unknown> {
   onGap?(gap: import("./exosphere.js").Gap): void;
   /** How many of the newest rows of a list this hook wants. Defaults to 50. */
   rows?: number;
+  /** For how many ms the state outlives its component, so that the next one shows it at once, also offline. Defaults to 0. */
+  keepFor?: number;
 }
 
 /**

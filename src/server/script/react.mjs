@@ -201,14 +201,14 @@ export function usePresence(topic) {
  * @param {import("./react.js").UseStateOptions} options
  * @returns {any}
  */
-export function useSharedState(topic, reduce, { rows, on, onGap } = {}) {
+export function useSharedState(topic, reduce, { rows, keepFor, on, onGap } = {}) {
   const { client, scope } = useProvided();
   const binding = useMemo(() => new TopicBinding(scope, topic ?? null, follow), [scope, topic]);
   const latest = useLatest(binding);
   // A render for another topic may have a function for another type, and other hooks may share this one's copy.
-  const own = useMemo(() => ({ binding, reduce, rows, onGap, group: null }), [binding]);
+  const own = useMemo(() => ({ binding, reduce, rows, keepFor, onGap, group: null }), [binding]);
   useInsertionEffect(() => {
-    Object.assign(own, { reduce, rows, onGap });
+    Object.assign(own, { reduce, rows, keepFor, onGap });
     own.group?.offer(reduce);
   });
   // A hook whose reducers come to differ from those of its group gets a copy of its own, and keeps it.
@@ -225,6 +225,7 @@ export function useSharedState(topic, reduce, { rows, on, onGap } = {}) {
       reduce: group.forwarders(),
       kind: group,
       rows: own.rows,
+      keepFor: own.keepFor,
       onEvent: (/** @type {any} */ event, /** @type {object} */ info) =>
         latest.current === binding && !binding.scope.isOver && callListener(event, info),
       onGap: (/** @type {any} */ gap) => latest.current === binding && own.onGap?.(gap),

@@ -18,6 +18,7 @@ import { LISTENER_CASES } from "./listener-cases.mjs";
 import { SAVING } from "./saving-cases.mjs";
 import { SENDING_CASES } from "./sending-cases.mjs";
 import { STALL_CASES } from "./stall-cases.mjs";
+import { STATE_CASES } from "./state-cases.mjs";
 import { TOKEN_CASES, TOKENS_ON_EACH_TRANSPORT } from "./token-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 
@@ -27,6 +28,7 @@ const CASES = {
   ...SAVING,
   ...HOOK_CASES,
   ...LIST_CASES,
+  ...STATE_CASES,
   ...CALL_CASES,
   ...STALL_CASES,
   ...DISPLAY_CASES,
@@ -71,6 +73,17 @@ const CASES = {
     cluster.publish("/project/a", "later");
     await clock.pass(1000);
     assert.deepEqual(heard, ["later"]);
+  },
+
+  async "a page that switches its rooms is never in the old and the new ones"({ open, clock, cluster }) {
+    const { client } = await open();
+    const [before, after] = ["a", "b"].map((space) => Array.from({ length: 35 }, (_, room) => `/project/${space}${room}`));
+    const rooms = before.map((topic) => client.subscribe(topic));
+    await clock.pass(1000);
+    for (const room of rooms) room.unsubscribe();
+    for (const topic of after) client.subscribe(topic);
+    while (!after.some((topic) => cluster.isRead(topic))) await clock.pass(1);
+    assert.deepEqual(before.filter((topic) => cluster.isRead(topic)), []);
   },
 
   async "a redirect stays the reason why a page is not connected"({ open, clock, line }) {

@@ -34,8 +34,6 @@ const WITHDRAWAL_TIMEOUT_MS = 10_000;
 // How many channels are remembered, and how many one request subscribes to.
 const CHANNELS_LIMIT = 256;
 const REQUEST_CHANNELS = 32;
-// With more channels than this, none outlasts its last listener.
-const LINGERING_LIMIT = 100;
 // How long a healthy node may take to replicate a request to its peers.
 const REPLICATION_MS = 1000;
 
@@ -366,10 +364,9 @@ export class Channels {
   async #syncNow() {
     const postman = this.#postman;
     const all = [...this.#all.values()];
-    // Near the limit of a session, channels that only linger make room.
-    if (all.filter(({ isIdle, isLeaving }) => !isIdle && !isLeaving).length > LINGERING_LIMIT)
-      all.forEach((channel) => channel.stopLingering());
     const joining = this.#nextToJoin(all);
+    // Channels that only linger would count towards the session's limits, such as that of what it shows in presence.
+    if (joining.length > 0) all.forEach((channel) => channel.stopLingering());
     const leaving = all.filter(({ isLeaving }) => isLeaving).slice(0, 128);
     if (!postman.isOpen || postman.lacksChannels || joining.length + leaving.length === 0) {
       this.#isBusy = false;

@@ -50,7 +50,8 @@ export async function request(url, { timeout, onPiece, onHeaders, signal, token,
   restartTimer((init.body?.length ?? 0) * MS_PER_CHARACTER);
   try {
     const response = await fetchWithinOrigin(url, {
-      cache: "no-store",
+      // No cache keeps the answer to a POST, and Chromium would also skip its cache of preflights.
+      cache: init.method === "POST" ? "default" : "no-store",
       ...init,
       credentials: init.credentials ?? "same-origin",
       signal: controller.signal,

@@ -5,7 +5,9 @@ import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
 import { ConnectionError, isMissingChannel, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, writeCall } from "./events.js";
 import { refusal } from "./outbox.js";
+import { checkKeepFor, KeptCopies } from "./state/kept.js";
 import { MapCopy } from "./state/map.js";
+import { OptimisticState } from "./state/optimistic.js";
 import { MissingReducer, reducerOf } from "./state/reducers.js";
 
 const PAGE_ROWS = 50;
@@ -33,6 +35,7 @@ const UNLOADED = {
 export class FollowedStates {
   /** @type {Set<FollowedState>} */
   #all = new Set();
+  #kept;
   #postman;
   #read;
 
@@ -41,6 +44,7 @@ export class FollowedStates {
    * @param {StateReader} read
    */
   constructor(postman, read) {
+    this.#kept = new KeptCopies(postman);
     this.#postman = postman;
     this.#read = read;
   }
@@ -56,9 +60,10 @@ export class FollowedStates {
    */
   follow(topic, reducers, options) {
     const { kind = reducers, rows = PAGE_ROWS } = options;
+    const keepFor = checkKeepFor(options.keepFor ?? 0);
     const follower = this.#newFollower(reducerOf(reducers), new RowDemand(checkRows(rows)), options);
     const known = [...this.#all].find((state) => state.topic === topic && state.kind === kind && !state.hasEnded);
-    const followed = known ?? new FollowedState(this.#postman, { topic, kind }, this.#read);
+    const followed = known ?? new FollowedState(this.#postman, { topic, kind, kept: this.#kept }, this.#read);
     const { demand, events, ready } = follower;
     // `older` and `shrink` may be the handler of a click.
     const rowsOf = (/** @type {unknown} */ count) => checkRows(typeof count === "number" ? count : demand.rows);
@@ -88,7 +93,7 @@ export class FollowedStates {
       close: () => {
         ready.resolve();
         events.clear();
-        if (isOpen()) followed.remove(follower);
+        if (isOpen()) followed.remove(follower, keepFor);
         if (followed.followers.size === 0) this.#all.delete(followed);
       },
     };
@@ -137,6 +142,10 @@ class FollowedState {
   #timer = undefined;
   /** The entries, if the state turns out to be a map. The copy then gets them as a whole, and its version stays 0. */
   #map = new MapCopy();
+  #optimistic = new OptimisticState();
+  /** Until when the followers that have left want the copy to be kept. */
+  #keepUntil = -Infinity;
+  #kept;
   #copy;
   #postman;
   #channel;
@@ -145,15 +154,18 @@ class FollowedState {
 
   /**
    * @param {import("./postman.js").Postman} postman
-   * @param {{ topic: string, kind: unknown }} what
+   * @param {{ topic: string, kind: unknown, kept: KeptCopies }} what
    * @param {StateReader} read
    */
-  constructor(postman, { topic, kind }, read) {
+  constructor(postman, { topic, kind, kept }, read) {
+    this.#kept = kept;
     this.#postman = postman;
     this.#read = read;
     this.topic = topic;
     this.kind = kind;
     this.#copy = this.#newCopy();
+    const saved = kept.take(topic);
+    if (saved !== undefined) this.#copy.restore(saved);
     this.#channel = postman.channels.subscribe(
       topic,
       /** @type {object} */ ({
@@ -189,9 +201,9 @@ class FollowedState {
     const { view } = this;
     this.followers.add(follower);
     this.#copy.fillTo(this.#leastRows);
-    if (view === UNLOADED) return;
+    if (view === UNLOADED && !this.#copy.isRestored) return;
     queueMicrotask(() => {
-      if (this.view === view && this.followers.has(follower)) follower.show(view);
+      if (view !== UNLOADED && this.view === view && this.followers.has(follower)) follower.show(view);
       this.#advance();
     });
   }
@@ -199,9 +211,11 @@ class FollowedState {
   /**
    * Removes a follower. The last one closes the state.
    * @param {Follower} follower
+   * @param {number} keepFor
    */
-  remove(follower) {
+  remove(follower, keepFor) {
     const kept = this.#keptRows;
+    this.#keepUntil = Math.max(this.#keepUntil, now() + keepFor);
     this.followers.delete(follower);
     if (this.followers.size === 0) this.#close();
     else this.#fit(kept);
@@ -283,6 +297,7 @@ class FollowedState {
 
   #close() {
     for (const stop of this.#stops) stop();
+    this.#kept.keep(this.topic, this.#copy.save(), this.#keepUntil);
     this.#channel.unsubscribe();
     this.#restart({ status: "closed", error: null });
   }
@@ -315,6 +330,7 @@ class FollowedState {
     for (const { demand } of this.followers) demand.shrink(demand.rows);
     this.#copy = this.#newCopy();
     this.#map = new MapCopy();
+    this.#optimistic = new OptimisticState();
     this.#adopted = new WeakSet();
     this.#endPaging(end?.error ?? new ConnectionError("the state is closed, or the client is another user now"));
     this.#show({ ...UNLOADED, ...end });
@@ -383,8 +399,9 @@ class FollowedState {
     this.#adoptChanges();
     const entriesAt = this.#showEntries();
     const arrivalAt = Math.min(copy.advance(), entriesAt);
+    const viewAt = this.#optimistic.update(copy, (state, pending) => this.#applyPending(state, pending));
     const loadAt = (this.#canLoad ? copy.loadAt : undefined) ?? Infinity;
-    const next = Math.min(loadAt, arrivalAt);
+    const next = Math.min(loadAt, arrivalAt, viewAt);
     if (next !== Infinity)
       this.#timer = setTimeout(
         () => (next === loadAt ? this.#load(copy) : this.#advance()),
@@ -416,23 +433,28 @@ class FollowedState {
   }
 
   /** @param {StateCopy} copy */
-  #render({ version, confirmed, own, ownCount, failures, room, isPagingRefused }) {
+  #render({ failures, room, isPagingRefused, isRestored }) {
+    const { state, confirmed, version } = this.#optimistic;
     const hasOlder = room > 0 && !isPagingRefused;
-    const revision = `${version} ${ownCount} ${own.length} ${failures} ${hasOlder}`;
+    const revision = `${this.#optimistic.revision} ${failures} ${hasOlder} ${isRestored}`;
     if (version < 0 || (revision === this.#revision && confirmed === this.view.confirmed)) return;
     this.#revision = revision;
+    const error = failures > 0 ? this.view.error : null;
+    this.#show({ state, confirmed, version, status: "ready", error, hasOlder, ...(isRestored && { stale: true }) });
+  }
+
+  /** @type {(state: any, pending: import("./state/copy.js").OwnChange) => any} */
+  #applyPending(state, pending) {
     const [{ reduce }] = this.followers;
-    let state = confirmed;
-    for (const pending of own) {
-      try {
-        state = reduce(state, pending.change, { pending: true });
-      } catch (error) {
-        // A change that has fitted at first may not fit a later state. The handler decides.
-        if (!pending.wasTried) this.#reportReducerError(error);
-      }
+    try {
+      return reduce(state, pending.change, { pending: true });
+    } catch (error) {
+      // A change that has fitted at first may not fit a later state. The handler decides.
+      if (!pending.wasTried) this.#reportReducerError(error);
+      return state;
+    } finally {
       pending.wasTried = true;
     }
-    this.#show({ state, confirmed, version, status: "ready", error: failures > 0 ? this.view.error : null, hasOlder });
   }
 
   /** @param {StateCopy} copy */

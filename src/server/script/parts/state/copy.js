@@ -26,7 +26,8 @@ export const WINDOW_ROWS = 5000;
 
 /**
  * @typedef {{ version: number, state?: any, cursor?: string, start?: number, orders?: Record<string, string> }} Loaded The result of a load. `state` is missing if the client already had this version. Only a map has `orders`.
- * @typedef {{ change: any, number: number, version?: number, expectedBy?: number, wasTried?: boolean }} OwnChange It has a version once it is answered,
+ * @typedef {{ version: number, confirmed: any, window: RowWindow, isVersioned: boolean }} SavedCopy
+ * @typedef {{ change: any, text: string, number: number, version?: number, expectedBy?: number, wasTried?: boolean }} OwnChange It has a version once it is answered,
  * and was tried once its reducer has run. While it has `expectedBy`, its version causes no load.
  * @typedef {object} Load
  * @property {number | "none"} known The version for which the node may leave the state out.
@@ -74,6 +75,8 @@ export class StateCopy {
   wantedRows = 0;
   /** True if the node has refused the last older page of this connection. */
   isPagingRefused = false;
+  /** True from `restore` until the first load. */
+  isRestored = false;
   failures = 0;
   /** @type {number | undefined} When the next load begins. */
   loadAt = 0;
@@ -126,6 +129,20 @@ export class StateCopy {
     return this.window.hasOlder && !this.isPagingRefused ? Math.max(0, this.#rows - this.confirmed.length) : 0;
   }
 
+  /** @returns {SavedCopy | undefined} What a later copy can show until its first load. */
+  save() {
+    const { version, confirmed, window } = this;
+    // As after a gap, a list is loaded in any case. The version of a map is always 0.
+    const isVersioned = version > 0 && window.cursor === undefined && !this.#isHeld;
+    return version < 0 ? undefined : { version, confirmed, window, isVersioned };
+  }
+
+  /** @param {SavedCopy} saved */
+  restore({ isVersioned, ...saved }) {
+    Object.assign(this, saved, { isRestored: true });
+    if (isVersioned) this.#staleness = "gap";
+  }
+
   /**
    * Sets how many rows the window has at least.
    * @param {number} rows
@@ -151,7 +168,7 @@ export class StateCopy {
   addOwnChange(change) {
     const before = this.version;
     /** @type {OwnChange} */
-    const own = { change, number: ++this.ownCount };
+    const own = { change, text: JSON.stringify(change), number: ++this.ownCount };
     this.own.push(own);
     return (version) => {
       own.version = version;
@@ -165,7 +182,7 @@ export class StateCopy {
   handleMessage({ version, change, reset }) {
     const text = JSON.stringify(change);
     if (change !== undefined && version <= this.#overdueVersion) this.#hasBeenLate = true;
-    const isLikeOwn = this.own.some((own) => JSON.stringify(own.change) === text);
+    const isLikeOwn = this.own.some((own) => own.text === text);
     this.#queueArrival(isLikeOwn ? Infinity : OWN_ANSWER_MS, () => {
       this.#highestVersion = Math.max(this.#highestVersion, version);
       if (reset === true) {
@@ -353,6 +370,7 @@ export class StateCopy {
   /** @type {(loaded: Loaded, load: Load) => void} */
   #acceptState(loaded, load) {
     const hasGoneBack = loaded.version < load.version;
+    this.isRestored = false;
     if (hasGoneBack) this.#reuseDetector = new VersionReuseDetector();
     if ("state" in loaded && (load.known === "none" || hasGoneBack || loaded.version > this.version)) {
       this.confirmed = this.window.replace(this.confirmed, loaded, load.start);
