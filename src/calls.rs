@@ -48,7 +48,7 @@ use crate::{
     base::Tasks,
     hub::{
         AccessNews, AccessPermit, Application, BareSocketParts, CountedSocket, Denial,
-        EventReceivers, GatedMailbox, Hub, Intent, Mailbox, PresenceSharing, RefusalCause,
+        EventReceivers, GatedMailbox, Hub, Intent, Mailbox, PresenceGrant, RefusalCause,
         RefusedClient, Requester, Right, RouteGuards, SocketQueue,
     },
     id::{Principal, SessionId, TopicName},
@@ -334,14 +334,15 @@ impl Application for Routes {
     }
 
     /// Asks whether a client may see who is present at its own path, and stores the presence attributes that the guard
-    /// gives it. Returns which attributes and how many people it may see, or `None` if the path shares no presence.
+    /// gives it. Returns `None` if the path shares no presence.
     fn admit_to_presence<'a>(
         &'a self,
         permit: &'a AccessPermit,
         session: SessionId,
-    ) -> BoxFuture<'a, Result<Option<Arc<PresenceSharing>>, Denial>> {
+    ) -> BoxFuture<'a, Result<Option<PresenceGrant>, Denial>> {
         Box::pin(async move {
             let (hub, topic) = (&self.directory.hub, permit.topic());
+            let mut visible = None;
             if let Some(guard_check) =
                 hub.gate().channel_guards.ask_online(permit.requester(), topic)
             {
@@ -354,8 +355,10 @@ impl Application for Routes {
                     }
                 })?;
                 allowed.show(hub, session, topic);
+                visible = allowed.visible;
             }
-            Ok(self.directory.presence_sharing(topic).cloned())
+            let sharing = self.directory.presence_sharing(topic).cloned();
+            Ok(sharing.map(|sharing| PresenceGrant { sharing, visible }))
         })
     }
 

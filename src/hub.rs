@@ -139,10 +139,12 @@ pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
 pub(crate) use gate::{ChannelGuard, ShowError, Template, show, warn_of_failed_sign_in};
 pub(crate) use gate::{
-    GuardAnswer, GuardCheck, GuardedConnection, RequestCopy, Right, RunPurpose, SLOW_GUARD,
+    GuardAnswer, GuardCheck, GuardedConnection, RequestCopy, Right, RunPurpose, SLOW_GUARD, hide_if_left,
 };
 pub(crate) use lending::LastLoan;
-pub(crate) use presence::{LISTED, OnlineFeed, Presence, PresenceFeed, PresenceSharing};
+pub(crate) use presence::{
+    LISTED, OnlineFeed, Presence, PresenceFeed, PresenceGrant, PresenceSharing,
+};
 pub use presence::{OnlineChange, PresenceChange};
 #[cfg(feature = "control")]
 pub(crate) use watched_files::FileReport;

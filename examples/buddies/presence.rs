@@ -1,4 +1,4 @@
-//! Reports to each window which buddies are online. `App::online` is simpler, but lets a page list everybody.
+//! Reports to each window which buddies are online. `App::online` is simpler, but each new buddy would cost a reconnect.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

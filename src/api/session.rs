@@ -561,9 +561,11 @@ pub enum AttributeError {
     /// This node is shutting down. The session continues on another node.
     #[error("this node is shutting down: the client continues on another node")]
     ShuttingDown,
-    /// The names and values of the session's attributes would have more than 4 KiB together. Removing some
-    /// helps.
-    #[error("the session's attributes would have {bytes} bytes; the limit is 4 KiB: remove some")]
+    /// The names and values of the session's attributes would have more than 4 KiB together, or the attributes would
+    /// be too many. Removing some helps.
+    #[error(
+        "the session's attributes would be too many or too large, with {bytes} bytes; the limit is 4 KiB, in 60 channels: remove some"
+    )]
     TooLarge {
         /// How many bytes they would have.
         bytes: usize,

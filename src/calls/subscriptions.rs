@@ -30,7 +30,7 @@ use crate::{
     hub::{
         AccessPermit, BucketOwner, Denial, GuardAnswer, GuardCheck, GuardedConnection, Hub,
         Incident, Intent, REUSED_FOR, Refusal, RefusalCause, RefusedClient, RunPurpose,
-        current_question, set_answered,
+        current_question, hide_if_left, set_answered,
     },
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
@@ -130,6 +130,8 @@ impl Connection {
             add_missing_channel_records(core, hub.gate(), id, now);
             for topic in leaving {
                 unsubscribe_silently(core, id, &topic, now)?;
+                // The channels that the client joins may need the room.
+                hide_if_left(core, id, &topic, now);
             }
             Ok(())
         });

@@ -85,13 +85,12 @@ pub(crate) trait Application: Send + Sync {
         request: Request<Bytes>,
     ) -> BoxFuture<'a, Option<Response<Bytes>>>;
 
-    /// Admits a client to see who is present at its own path. Returns which attributes and how many people it may see,
-    /// or `None` if the path shares no presence.
+    /// Admits a client to see who is present at its own path. Returns `None` if the path shares no presence.
     fn admit_to_presence<'a>(
         &'a self,
         permit: &'a AccessPermit,
         session: SessionId,
-    ) -> BoxFuture<'a, Result<Option<Arc<super::PresenceSharing>>, Denial>>;
+    ) -> BoxFuture<'a, Result<Option<super::PresenceGrant>, Denial>>;
 
     /// Returns the parts of a bare WebSocket. `None` if the path has no handler of bare WebSockets.
     fn bare(&self, permit: &AccessPermit) -> Option<BareSocketParts>;

@@ -57,6 +57,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderMap, Response, request::Parts};
 use tokio::sync::watch;
 
+pub(crate) use self::presence_attributes::hide_if_left;
 pub(super) use self::removals::Removals;
 pub use self::{
     access::Access,

@@ -1,6 +1,6 @@
 //! [`Allow`]: the answer of a guard that lets a client in.
 
-use std::{any::Any, sync::Arc};
+use std::{any::Any, collections::BTreeSet, sync::Arc};
 
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -42,13 +42,14 @@ pub struct Allow {
     may_write: bool,
     granted: Option<Arc<dyn Any + Send + Sync>>,
     shown: Vec<(String, serde_json::Result<Value>)>,
+    visible: Option<BTreeSet<Principal>>,
 }
 
 impl Allow {
     /// Lets the client hear events, see the history, the presence and the state, and make the calls of
     /// [`on_read`](super::Channel::on_read).
     pub fn read() -> Self {
-        Self { may_write: false, granted: None, shown: Vec::new() }
+        Self { may_write: false, granted: None, shown: Vec::new(), visible: None }
     }
 
     /// Lets the client read, and make all calls.
@@ -68,17 +69,39 @@ impl Allow {
         self
     }
 
+    /// Lets the client see only these users [online](super::App::online), such as its contacts or its tenant's users.
+    /// Any other user that it watches seems to be offline. Of more than 100 users, it must name those that it watches.
+    ///
+    /// The list holds for one connection, so [recheck](crate::User::recheck) the user when it changes. The guard of a
+    /// channel fails if it returns this.
+    #[doc(alias = "watch", alias = "contacts")]
+    pub fn see_only(self, users: impl IntoIterator<Item = Principal>) -> Self {
+        Self { visible: Some(users.into_iter().collect()), ..self }
+    }
+
+    /// Returns the answer of a channel's guard as the gate keeps it.
+    ///
+    /// # Errors
+    ///
+    /// As for `into_allowed`, or the guard limits whom the client sees, which a channel would not enforce.
+    pub(super) fn into_allowed_in_channel(self) -> Result<Allowed> {
+        if self.visible.is_some() {
+            return Err("`Allow::see_only` is only for the guard of `App::online`".into());
+        }
+        self.into_allowed()
+    }
+
     /// Returns the answer as the gate keeps it.
     ///
     /// # Errors
     ///
     /// An attribute cannot be written as JSON.
     pub(super) fn into_allowed(self) -> Result<Allowed> {
-        let Self { may_write, granted, shown } = self;
+        let Self { may_write, granted, shown, visible } = self;
         let shown = shown.into_iter().map(|(name, value)| Ok((name, value?)));
         let shown = shown.collect::<serde_json::Result<Map<_, _>>>()?;
         let shown = (!shown.is_empty()).then(|| Value::Object(shown).to_string());
-        Ok(Allowed { may_write, granted, shown })
+        Ok(Allowed { may_write, granted, shown, visible })
     }
 }
 

@@ -101,6 +101,8 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
 
     /// Lets the clients that pass this guard see who is connected, in whichever channels. It runs for each connection,
     /// and a client that it refuses stays connected. Others see what it [shows](Allow::show).
+    ///
+    /// A client that passes sees everybody, unless the guard [limits that](Allow::see_only).
     pub fn online<A, F>(mut self, guard: F) -> Self
     where
         A: Arguments<S, Guard>,

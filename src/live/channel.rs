@@ -109,7 +109,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         F: Function<A, Output = Result<Allow>, Future: Send + 'static>,
     {
         Self {
-            guard: Unbound::new(guard, Allow::into_allowed),
+            guard: Unbound::new(guard, Allow::into_allowed_in_channel),
             handlers: Vec::new(),
             load: None,
             version: None,

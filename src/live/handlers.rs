@@ -36,10 +36,10 @@ use crate::{
         session::Session,
     },
     base::{CauseLimiter, clock, logging::warn, message_of, without_data},
-    hub::{Call, CallCounts, CurrentCall, HANDLER_TIME_LIMIT, show},
+    hub::{Call, CallCounts, CurrentCall, HANDLER_TIME_LIMIT, hide_if_left},
     id::Principal,
     message::{Message, event::Named, refusal::code},
-    proto::{CallError, ChannelPart, Close, FailureKind, ShownBy},
+    proto::{CallError, ChannelPart, Close, FailureKind},
 };
 
 /// After how long a handler is reported, because it delays its client's later calls to that channel.
@@ -305,24 +305,12 @@ impl AnyHandler for Handlers {
                 Box::pin(async { Ok(session.join(session.path()).await.map_err(Close::from)?) })
             }
             Call::Unsubscribed(_) => Box::pin(async {
-                remove_presence_attributes(session);
+                session
+                    .hub()
+                    .with(|core, now| hide_if_left(core, session.id(), session.path(), now));
                 Ok(())
             }),
             _ => Box::pin(async { Ok(()) }),
         }
     }
-}
-
-/// Removes the presence attributes that a channel's guard and handlers have set for a client, unless the client is
-/// still a member of the channel.
-fn remove_presence_attributes(session: &Session) {
-    let (id, topic) = (session.id(), session.path());
-    session.hub().with(|core, now| {
-        if !core.replica().is_member(id, topic) {
-            for by in ShownBy::ALL {
-                let no_attributes = None;
-                let _ = show(core, id, (topic, by), no_attributes, now); // This fails if the session has ended.
-            }
-        }
-    });
 }

@@ -8,6 +8,7 @@ pub(crate) mod body;
 mod chunks;
 pub(super) mod connection_limit;
 pub(crate) mod exchange;
+pub(super) mod gzip;
 mod handover;
 mod responder;
 pub(crate) mod responses;

@@ -15,7 +15,7 @@ use super::{Feed, Negotiation, Purpose, request::presence_selection::PresenceSel
 use crate::{
     hub::{
         AccessPermit, Application, Hub, LISTED, OnlineFeed, PresenceChange, PresenceFeed,
-        PresenceSharing, connection::Transport,
+        PresenceGrant, PresenceSharing, connection::Transport,
     },
     id::{SessionId, TopicName},
     proto::{
@@ -33,6 +33,10 @@ pub(crate) const NOT_SHARED: &str = "this route does not share presence: see `Ch
 /// The answer to a client whose parameter is invalid.
 const INVALID: &str = "X-Exosphere-Presence is invalid: use 1 for everybody, or a JSON list of at most 100 \
      principals in at most 4,096 characters of ASCII";
+
+/// The answer to a client that asks for all the users that it may see, if those are too many.
+const TOO_MANY: &str =
+    "this client may see more than 100 users: name those that it wants, with `watch`";
 
 /// How much longer a topic's task waits between two lists, for each person beyond the default limit. So the traffic to
 /// one client does not grow with the list.
@@ -63,12 +67,15 @@ impl View {
             Purpose::Connect(Transport::EventStream | Transport::Grpc) => true,
             _ => negotiation.postman,
         };
-        let selection =
+        let mut selection =
             if can_read { negotiation.presence.clone() } else { PresenceSelection::Nobody };
         // The guard is also asked about a client that requests no presence, because the guard decides what others see
         // of that client.
         let sharing = match application.admit_to_presence(permit, feed.session()).await {
-            Ok(Some(sharing)) => Ok(sharing),
+            Ok(Some(PresenceGrant { sharing, visible })) => {
+                let is_limited = visible.is_none_or(|visible| selection.try_limit_to(visible));
+                if is_limited { Ok(sharing) } else { Err(TOO_MANY.to_owned()) }
+            }
             Ok(None) => Err(NOT_SHARED.to_owned()),
             Err(denial) => Err(denial.reason().to_string()),
         };

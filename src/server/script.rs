@@ -10,7 +10,10 @@ use bytes::Bytes;
 use flate2::{Compression, read::GzEncoder};
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 
-use super::{Body, http::responses};
+use super::{
+    Body,
+    http::{gzip, responses},
+};
 
 /// A file of the client script.
 struct File {
@@ -59,7 +62,7 @@ pub(super) fn answer(method: &Method, path: &str, headers: &HeaderMap) -> Option
     }
     let mut response = Response::new(Body::from(file.text.clone()));
     let mut tag = file.tag.clone();
-    if accepts_gzip(headers) {
+    if gzip::is_accepted(headers) {
         *response.body_mut() = Body::from(file.gzipped.clone());
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         // Weak, because the bytes differ from those of the plain file.
@@ -79,18 +82,6 @@ pub(super) fn answer(method: &Method, path: &str, headers: &HeaderMap) -> Option
     answer.insert(header::ETAG, tag);
     answer.append(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     Some(response)
-}
-
-/// Returns whether a request names gzip as an encoding that it accepts.
-fn accepts_gzip(headers: &HeaderMap) -> bool {
-    let values =
-        headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|encoding| {
-        let (name, weight) = encoding.split_once(';').unwrap_or((encoding, "q=1"));
-        let weight = weight.to_ascii_lowercase();
-        let is_refused = weight.trim().strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0_f32));
-        name.trim().eq_ignore_ascii_case("gzip") && !is_refused
-    })
 }
 
 /// Joins the modules into one classic script. `script/join.mjs` makes the same text for the npm package.
@@ -193,7 +184,7 @@ mod tests {
         let accepting = |value| {
             HeaderMap::from_iter([(header::ACCEPT_ENCODING, HeaderValue::from_static(value))])
         };
-        assert!(!accepts_gzip(&accepting("gzip;Q=0")));
+        assert!(!gzip::is_accepted(&accepting("gzip;Q=0")));
         let mut headers = accepting("gzip");
         headers.insert(header::IF_NONE_MATCH, tag);
         let known = answer(&Method::GET, "/exosphere.js", &headers).unwrap();

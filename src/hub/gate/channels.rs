@@ -2,13 +2,13 @@
 //! the channel's handlers.
 #![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` has such guards"))]
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::{any::Any, collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 
 use super::{Access, Denial, Requester, Right, run_guard_within};
-use crate::{hub::ChannelKinds, id::TopicName, proto::Close};
+use crate::{hub::ChannelKinds, id::{Principal, TopicName}, proto::Close};
 
 /// How long a new connection waits for the guard of who is online.
 const ONLINE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,6 +25,8 @@ pub(crate) struct Allowed {
     pub(crate) granted: Option<Arc<dyn Any + Send + Sync>>,
     /// What presence shows of the client, as a JSON object.
     pub(crate) shown: Option<String>,
+    /// The only users whom the client may see online.
+    pub(crate) visible: Option<BTreeSet<Principal>>,
 }
 
 /// Runs the guards of all mounted applications.

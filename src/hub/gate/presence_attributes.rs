@@ -48,6 +48,16 @@ pub(crate) fn show(
     core.set_attribute(session, &name, object, now).map_err(ShowError::Refused)
 }
 
+/// Removes what the presence of a topic shows of a session, unless the session is still a member.
+pub(crate) fn hide_if_left(core: &mut Core, session: SessionId, topic: &TopicName, now: Instant) {
+    if !core.replica().is_member(session, topic) {
+        for by in ShownBy::ALL {
+            let no_attributes = None;
+            let _ = show(core, session, (topic, by), no_attributes, now); // This fails if the session has ended.
+        }
+    }
+}
+
 impl Allowed {
     /// Stores the guard's presence attributes for a session in a topic. Warns if the session has no room for them.
     pub(crate) fn show(&self, hub: &Hub, session: SessionId, topic: &TopicName) {

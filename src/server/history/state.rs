@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Response, StatusCode, request::Parts};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
 
 use super::{EncodedPage, Reader};
 use crate::{
@@ -19,7 +19,10 @@ use crate::{
             rows::{ROWS_HEADER, Rows},
         },
     },
-    server::{Body, Parameters, attaching, http::responses},
+    server::{
+        Body, Parameters, attaching,
+        http::{gzip, responses},
+    },
 };
 
 /// Parses a request for a shared state: the version that the client has, and the rows that it wants. Returns `None` for
@@ -99,5 +102,18 @@ pub(in crate::server) async fn answer(
         reader.check(hub)?;
     }
     let page = EncodedPage { _memory: reader.charge(hub, text.len()), text };
-    Ok(responses::text(responses::JSON, Body::from(Bytes::from_owner(page))))
+    Ok(respond(page, &requester.head().headers).await)
+}
+
+/// Returns the response with a state, which is compressed if it is large and the request allows that.
+async fn respond(mut page: EncodedPage, request: &HeaderMap) -> Response<Body> {
+    let mut response = responses::text(responses::JSON, Body::default());
+    if page.text.len() >= gzip::MIN_BYTES
+        && gzip::is_accepted(request)
+        && let Ok(compressed) = gzip::compress(&page.text).await
+    {
+        page.text = compressed.into();
+        response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    }
+    response.map(|_| Body::from(Bytes::from_owner(page)))
 }

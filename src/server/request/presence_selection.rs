@@ -32,6 +32,17 @@ impl PresenceSelection {
             _ => Self::Everybody,
         }
     }
+
+    /// Drops the people who are not `visible`. Returns false if too many remain for one client to watch.
+    pub(crate) fn try_limit_to(&mut self, visible: BTreeSet<Principal>) -> bool {
+        match self {
+            Self::Everybody if visible.len() > Self::MAX_PEOPLE => return false,
+            Self::Everybody => *self = Self::Some(visible),
+            Self::Some(people) => people.retain(|person| visible.contains(person)),
+            Self::Nobody | Self::Invalid => {}
+        }
+        true
+    }
 }
 
 fn read_people(text: &str) -> Option<BTreeSet<Principal>> {

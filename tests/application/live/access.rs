@@ -127,3 +127,63 @@ async fn only_those_who_pass_its_guard_see_who_is_online() {
     let mut ana = Page::open(addr, "user=ana&X-Exosphere-Presence=1").await;
     ana.find(|frame| is_presence(frame) && frame["count"] == 2).await;
 }
+
+#[tokio::test]
+async fn a_user_sees_online_only_whom_the_guard_names() {
+    async fn contacts(user: Principal) -> Result<Allow> {
+        let crowd =
+            (0..if user.as_str() == "cid" { 100 } else { 0 }).map(|number| number.to_string());
+        let names = crowd.chain(["bob".to_owned()]);
+        Ok(Allow::read().see_only(names.map(|name| Principal::new(&name).unwrap())))
+    }
+    let place = Place::new("live-contacts");
+    let app = app().online(contacts).channel("/mistake", Channel::new(contacts));
+    let (_node, addr) = start(&place, app).await;
+    let presence = async |query| {
+        Page::open(addr, query).await.find(|frame| frame["presence"] == "/live").await
+    };
+    let _others = [Page::open(addr, "user=bob").await, Page::open(addr, "user=eve").await];
+
+    for query in
+        ["user=ana&X-Exosphere-Presence=1", "user=cid&X-Exosphere-Presence=[%22bob%22,%22eve%22]"]
+    {
+        let mut page = Page::open(addr, query).await;
+        let seen = page.find(|frame| frame["presence"] == "/live" && frame["count"] != 0).await;
+        assert_eq!(json!([seen["count"], seen["people"][0]["principal"]]), json!([1, "bob"]));
+    }
+    assert_eq!(presence("user=ana&X-Exosphere-Presence=[%22eve%22]").await["count"], 0);
+    assert!(
+        presence("user=cid&X-Exosphere-Presence=1").await["error"]
+            .as_str()
+            .unwrap()
+            .contains("`watch`")
+    );
+    assert_eq!(
+        Page::open(addr, "user=ana").await.subscribe("/mistake").await["code"],
+        "unavailable"
+    );
+}
+
+#[tokio::test]
+async fn a_user_who_switches_rooms_is_shown_in_all_new_ones() {
+    let place = Place::new("live-switch");
+    let (node, addr) = start(&place, app()).await;
+    let mut ana = Page::open(addr, "user=ana").await;
+    let [before, after] =
+        [0..50, 50..100].map(|ids| ids.map(|id| format!("/room/{id}")).collect::<Vec<_>>());
+    for (leaving, joining) in [(&Vec::new(), &before), (&before, &after)] {
+        let wanted =
+            joining.iter().map(|topic| json!({ "topic": topic, "history": 0, "presence": false }));
+        let request = json!({ "subscribe": wanted.collect::<Vec<_>>(), "unsubscribe": leaving });
+        let key = ana.ask(&format!("r{request}")).await;
+        ana.answer(&key).await.unwrap();
+    }
+    for topic in &after {
+        let mut bob = Page::open(addr, "user=bob").await;
+        bob.request(json!({ "topic": topic, "history": 0, "presence": true })).await;
+        let presence = bob.find(|frame| frame["presence"] == **topic).await;
+        let ana = presence["people"].as_array().unwrap().iter().find(|it| it["principal"] == "ana");
+        assert!(ana.unwrap()["attributes"]["seat"].is_u64(), "{topic}: {presence}");
+    }
+    node.shutdown().await;
+}

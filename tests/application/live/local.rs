@@ -109,6 +109,39 @@ async fn a_load_that_fails_is_temporary_and_one_that_refuses_has_its_code() {
 }
 
 #[tokio::test]
+async fn a_large_state_travels_compressed_to_a_client_that_accepts_that() {
+    use std::io::Read;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let load = async || Ok(Versioned::new(1, vec!["a row"; 50_000]));
+    let place = Place::new("live-gzip");
+    let (_node, addr) =
+        start(&place, App::new().channel("/list", Channel::new(anyone).load(load))).await;
+    let mut page = Page::open(addr, "").await;
+    let hello = page.find(|frame| frame.get("hello").is_some()).await;
+    let session = format!("X-Atmosphere-tracking-id: {}", hello["session"].as_str().unwrap());
+    let target = "/live?X-Exosphere-Channel=/list&X-Exosphere-State=none";
+    let plain = request(addr, "GET", target, &[&session], b"").await.body;
+
+    let mut stream = tokio::net::TcpStream::connect(addr).await.unwrap();
+    let headers =
+        format!("Host: {addr}\r\nConnection: close\r\nAccept-Encoding: gzip\r\n{session}");
+    stream
+        .write_all(format!("GET {target} HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes())
+        .await
+        .unwrap();
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).await.unwrap();
+    let (head, body) =
+        answer.split_at(answer.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
+    assert!(String::from_utf8_lossy(head).to_lowercase().contains("content-encoding: gzip"));
+    let mut unpacked = String::new();
+    flate2::read::GzDecoder::new(body).read_to_string(&mut unpacked).unwrap();
+    assert!(unpacked == plain && body.len() < plain.len() / 10);
+}
+
+#[tokio::test]
 async fn a_warning_names_a_slow_handler_while_it_still_runs() {
     async fn export(State(done): State<Arc<Notify>>) -> Result<&'static str> {
         done.notified().await;
