@@ -10,6 +10,8 @@
 
 mod access;
 mod application;
+#[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only `live` asks devices"))]
+mod asked_questions;
 mod attachment_steps;
 #[cfg(feature = "control")]
 mod awaited;
@@ -139,7 +141,8 @@ pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
 pub(crate) use gate::{ChannelGuard, ShowError, Template, show, warn_of_failed_sign_in};
 pub(crate) use gate::{
-    GuardAnswer, GuardCheck, GuardedConnection, RequestCopy, Right, RunPurpose, SLOW_GUARD, hide_if_left,
+    GuardAnswer, GuardCheck, GuardedConnection, RequestCopy, Right, RunPurpose, SLOW_GUARD,
+    hide_if_left,
 };
 pub(crate) use lending::LastLoan;
 pub(crate) use presence::{

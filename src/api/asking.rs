@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use serde::{Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
 use thiserror::Error;
 use tokio::time::{sleep, timeout_at};
 
@@ -68,26 +69,46 @@ impl User {
         let deadline = clock::now().checked_add(within).unwrap_or_else(clock::far_off);
         let data = serde_json::value::to_raw_value(&data);
         let data = data.map_err(|error| JsonError::Write { reason: error.to_string() })?;
-        let id = CurrentCall::next_question_id(self.topic().name(), question.name());
-        // A lost node may have asked this before.
-        let not_begun = || {
-            if CurrentCall::is_inherited(hub) { AskError::Unanswered } else { AskError::NotBegun }
-        };
+        let kind = (self.topic().name().clone(), question.name());
+        let number = CurrentCall::with_asked(|asked| asked.take_number(kind.clone())).unwrap_or(1);
+        let call = CurrentCall::id().unwrap_or_else(|| uuid::Uuid::new_v4().to_string());
+        let checksum = crc32c::crc32c(data.get().as_bytes());
+        let id = format!("{call}.{}.{number}.{checksum:08x}", question.name());
 
-        let found = timeout_at(deadline.into(), self.find_device(question.name(), deadline)).await;
-        let (device, ticket) = found.ok().flatten().ok_or_else(not_begun)?;
-        let left = deadline.saturating_duration_since(clock::now());
-        let within_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        let begin = Message::json(&Round::Begin(Begin { ticket, id, within_ms, data }))?;
-        match hub.ask(device, begin, left).await.map(|reply| reply.parse_json()) {
-            Ok(Ok(Reply::Answer(answer))) => {
+        let reply = self.run_rounds(question.name(), id, data, deadline).await;
+        if matches!(reply, Ok(Reply::Late | Reply::OtherData) | Err(AskError::TooLarge { .. })) {
+            CurrentCall::with_asked(|asked| asked.give_back(kind, number));
+        }
+        let is_first_run = !CurrentCall::is_inherited(hub)
+            && CurrentCall::with_asked(|asked| asked.has_earlier_run_asked) != Some(true);
+        match reply? {
+            Reply::Answer(answer) => {
                 let answer = serde_json::from_str(answer.get());
                 Ok(answer.map_err(|error| JsonError::Read { reason: error.to_string() })?)
             }
-            Ok(Ok(Reply::Late)) => Err(not_begun()),
+            Reply::Late if is_first_run => Err(AskError::NotBegun),
+            _ => Err(AskError::Unanswered),
+        }
+    }
+
+    /// Returns a device's reply to the second round, or `Late` if no device has accepted the offer in time.
+    async fn run_rounds(
+        &self,
+        name: &str,
+        id: String,
+        data: Box<RawValue>,
+        deadline: Instant,
+    ) -> Result<Reply, AskError> {
+        let found = timeout_at(deadline.into(), self.find_device(name, deadline)).await;
+        let Ok(Some((device, ticket))) = found else { return Ok(Reply::Late) };
+        let left = deadline.saturating_duration_since(clock::now());
+        let within_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+        let begin = Message::json(&Round::Begin(Begin { ticket, id, within_ms, data }))?;
+        match self.topic().hub.ask(device, begin, left).await {
+            Ok(reply) => reply.parse_json().map_err(|_| AskError::Unanswered),
             Err(AnswerError::Refused { reason }) => Err(AskError::Refused { reason }),
             Err(AnswerError::TooLarge { bytes, .. }) => Err(AskError::TooLarge { bytes }),
-            _ => Err(AskError::Unanswered),
+            Err(_) => Err(AskError::Unanswered),
         }
     }
 
@@ -116,7 +137,10 @@ impl User {
                 };
                 match reply.map(|reply| reply.parse_json()) {
                     Ok(Ok(Reply::Ticket(ticket))) => return Some((device, ticket)),
-                    Ok(Ok(Reply::Unknown)) => _ = offered.remove(&device),
+                    // The device may get a function for the question, or room for it.
+                    Ok(Ok(Reply::Unknown)) | Err(AnswerError::Refused { .. }) => {
+                        _ = offered.remove(&device)
+                    }
                     Err(AnswerError::NoNode) => return None,
                     _ => {} // The session has ended, or its client is of an earlier version.
                 }
@@ -133,7 +157,7 @@ pub enum AskError {
     /// No device has begun, and none will. Asking again is safe, and helps once a device is connected.
     #[error("no device of the user has taken the question in time, so nothing has begun")]
     NotBegun,
-    /// A device may have begun, and may still be at work. None begins after the timeout.
+    /// A device may have begun, perhaps for an earlier run of the handler, and may still be at work. None begins after the timeout.
     #[error("the device has not answered in time, and may have begun")]
     Unanswered,
     /// The device's function has failed or refused. Whether asking again helps depends on the reason.

@@ -16,7 +16,10 @@ use crate::{
     hub::{CurrentCall, DryRun, Hub, Incident, Pattern, Refusal, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
-    proto::{self, Accounting, HandlerRun, Recipients, Refused, wire::channels::USERS},
+    proto::{
+        self, Accounting, HandlerRun, Recipients, Refused,
+        wire::{channels::USERS, maps},
+    },
 };
 
 pub use management::{ClosureError, JoinError, ResumeError, WithdrawError};
@@ -326,6 +329,9 @@ impl Topic {
     }
 
     fn filter_as(&self, names: &[&TopicName], message: Message) -> Result<Message, PublishError> {
+        if maps::is_event(message.as_bytes()) && self.hub.gate().channels.has_map(&self.name) {
+            return Err(PublishError::MapEvent);
+        }
         let filtered = self.hub.filters().publish(names, message);
         Ok(filtered.inspect_err(|_| self.hub.counters().refused())?)
     }
@@ -442,6 +448,11 @@ pub enum PublishError {
     /// The data of an event cannot be written as JSON. Trying again does not help.
     #[error(transparent)]
     Json(#[from] JsonError),
+    /// The message is an event by which the channel's map reports a write. Trying again does not help.
+    #[error(
+        "events whose names begin with `map:` come only from the channel's map: write to the map instead"
+    )]
+    MapEvent,
     /// The session that the message was for has ended. Trying again does not help.
     #[error("this client has no open session: it ended, or the message was posted without one")]
     SessionOver,

@@ -27,16 +27,16 @@ use crate::{
 };
 
 /// How many tickets and how many answers are remembered. At the limit, the oldest is forgotten.
-const MAX_REMEMBERED: usize = 256;
+const MAX_REMEMBERED: usize = 4_096;
 
 impl Channel {
     /// Answers a question that the server asks this client's user, with `User::ask`. Only the channel `@me` gets
     /// questions. A later function for the question replaces this one, and the end of the channel removes it.
     ///
     /// `answer` gets the question's data and its id, and returns an error to refuse. The id is the same if a handler
-    /// runs again, and the client then repeats its answer by itself.
+    /// runs again, and the client then repeats its answer or its refusal by itself.
     ///
-    /// `answer` runs on the client's task, so it must not block. At most 16 answers are in progress at a time.
+    /// `answer` runs on the client's task, so it must not block.
     ///
     /// # Panics
     ///
@@ -89,7 +89,7 @@ pub(super) struct Answering(Mutex<State>);
 struct State {
     functions: BTreeMap<&'static str, Function>,
     tickets: VecDeque<Ticket>,
-    /// The questions that have begun and not failed, by their ids.
+    /// The questions that have begun, by their ids.
     begun: VecDeque<(String, Shared<Answer>)>,
 }
 
@@ -156,12 +156,14 @@ impl Answering {
             let earlier = state
                 .begun
                 .iter()
-                .find(|(begun, _)| *begun == id)
-                .map(|(_, answer)| answer.clone());
+                .rfind(|(begun, _)| without_checksum(begun) == without_checksum(&id))
+                .cloned();
             (state.tickets.remove(at)?, earlier)
         };
-        if let Some(earlier) = earlier {
-            return Some(earlier.await.map(Reply::Answer));
+        match earlier {
+            Some((begun, answer)) if begun == id => return Some(answer.await.map(Reply::Answer)),
+            Some(_) => return Some(Ok(Reply::OtherData)),
+            None => {}
         }
         if ticket.age() >= Duration::from_millis(within_ms) {
             return Some(Ok(Reply::Late));
@@ -172,12 +174,8 @@ impl Answering {
         let answer =
             running.map(|answer| answer.unwrap_or_else(|_| Err("the client failed".to_owned())));
         let answer = answer.boxed().shared();
-        remember(&mut self.0.lock().begun, (id.clone(), answer.clone()));
-        let answer = answer.await;
-        if answer.is_err() {
-            self.0.lock().begun.retain(|(begun, _)| *begun != id);
-        }
-        Some(answer.map(Reply::Answer))
+        remember(&mut self.0.lock().begun, (id, answer.clone()));
+        Some(answer.await.map(Reply::Answer))
     }
 }
 
@@ -185,6 +183,10 @@ impl fmt::Debug for Answering {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.0.lock().functions.keys()).finish()
     }
+}
+
+fn without_checksum(id: &str) -> &str {
+    id.rsplit_once('.').map_or(id, |(place, _)| place)
 }
 
 fn remember<T>(latest: &mut VecDeque<T>, item: T) {

@@ -141,7 +141,7 @@ impl ReceiveQueue {
     /// still goes to the channel's listeners.
     pub(super) fn route_frame(&mut self, frame: FromNode, has_subscribed: bool) {
         let is_of_state = |message: &Message| {
-            message.as_bytes().starts_with(maps::EVENT_PREFIX.as_bytes())
+            maps::is_event(message.as_bytes())
                 || message
                     .parse_json::<serde_json::Value>()
                     .is_ok_and(|json| json["version"].is_u64())

@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     id::{PushKey, SessionId},
-    message::{AnswerError, Message, Refusal, refusal::code},
+    message::{AnswerError, Message, Refusal, question::Round, refusal::code},
     proto::{
         Level,
         dice::Dice,
@@ -115,6 +115,8 @@ pub(super) struct ClientQuestions {
     answered: VecDeque<(PushKey, Answer)>,
     /// The questions to the client that its application has not received, by their ids.
     incoming: VecDeque<(String, Message)>,
+    /// The same for the rounds of questions to a device.
+    rounds: VecDeque<(String, Round)>,
 }
 
 #[derive(Debug)]
@@ -181,6 +183,9 @@ enum FirstSent {
 impl ClientQuestions {
     /// How many questions to the client may wait. Further ones are refused.
     const MAX_INCOMING: usize = 64;
+
+    /// The same for rounds. As many more may be in progress.
+    pub(super) const MAX_ROUNDS: usize = 4_096;
 
     /// How many of the application's questions may be sent and not acknowledged, answered or not. Further ones wait.
     /// A node must recognize all that are sent again, and a released one remembers only 64 of an ended session.
@@ -333,6 +338,7 @@ impl ClientQuestions {
             others.map(|number| PushKey::question(run_id, number + 1)).collect();
         let keys: Vec<_> = if numbers.start == 0 {
             self.incoming.clear();
+            self.rounds.clear();
             self.unacknowledged.retain(|unacknowledged| later.contains(&unacknowledged.key));
             self.open.keys().filter(|key| !later.contains(key)).cloned().collect()
         } else {
@@ -397,10 +403,12 @@ impl ClientQuestions {
 
     /// Handles a question from the application on the node.
     pub(super) fn handle_question(&mut self, id: String, message: Message) {
-        if self.incoming.len() < Self::MAX_INCOMING {
-            self.incoming.push_back((id, message))
-        } else {
-            self.answer(&id, Err("the client has too many questions".to_owned()))
+        match message.parse_json() {
+            Ok(round) if self.rounds.len() < Self::MAX_ROUNDS => self.rounds.push_back((id, round)),
+            Err(_) if self.incoming.len() < Self::MAX_INCOMING => {
+                self.incoming.push_back((id, message))
+            }
+            _ => self.answer(&id, Err("the client has too many questions".to_owned())),
         }
     }
 
@@ -495,12 +503,16 @@ impl ClientQuestions {
 
     /// Returns whether an incoming question waits for the client's application.
     pub(super) fn has_incoming(&self) -> bool {
-        !self.incoming.is_empty()
+        !self.incoming.is_empty() || !self.rounds.is_empty()
     }
 
     /// Returns the next incoming question for the client's application.
     pub(super) fn poll_incoming(&mut self) -> Option<(String, Message)> {
         self.incoming.pop_front()
+    }
+
+    pub(super) fn poll_round(&mut self) -> Option<(String, Round)> {
+        self.rounds.pop_front()
     }
 
     /// Returns the unacknowledged questions of the common order, each with the last push before it.

@@ -31,7 +31,7 @@ use tokio_tungstenite::tungstenite::http::{
 };
 
 use super::{
-    connector::{Address, Connector, MAX_FRAME_BYTES, OwnHeader, Stream, TRACKING_ID},
+    connector::{Address, Connector, OwnHeader, Stream, TRACKING_ID},
     machine::ClientMachine,
     progress::time_to_send,
     shared::Shared,
@@ -44,6 +44,9 @@ use crate::{
 
 /// How many redirects a request follows.
 const MAX_REDIRECTS: usize = 5;
+
+/// The size limit of a response. The largest ones are maps.
+const MAX_BODY_BYTES: usize = 32 << 20;
 
 /// How long a request may be silent once the client has lost its node.
 const AFTER_LOSS: Duration = Duration::from_secs(1);
@@ -289,7 +292,7 @@ impl<'a> Requests<'a> {
         if let Some(has_answer_begun) = self.has_answer_begun.filter(|_| status.is_success()) {
             has_answer_begun.store(true, Relaxed);
         }
-        let mut body = Limited::new(body, MAX_FRAME_BYTES);
+        let mut body = Limited::new(body, MAX_BODY_BYTES);
         let mut whole = Vec::new();
         while let Some(frame) = self.unless_silent(within, body.frame()).await? {
             let Ok(bytes) = frame.map_err(io::Error::other)?.into_data() else { continue };

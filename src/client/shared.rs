@@ -27,7 +27,7 @@ use super::{
     machine::ClientMachine,
     outbox::{Acknowledgement, PushSerial},
     permits::{QueueLocks, QueuePermit},
-    questions::{Answer, Unanswered},
+    questions::{Answer, ClientQuestions, Unanswered},
     requests::Endpoint,
 };
 use crate::{
@@ -274,7 +274,7 @@ impl Shared {
             }
         }
         if state.machine.questions.has_incoming() {
-            self.question_arrived.notify_one();
+            self.question_arrived.notify_waiters();
         }
         if state.machine.is_ended() {
             state.pending_pushes.clear();
@@ -437,15 +437,20 @@ impl Shared {
         Ok(hold)
     }
 
-    /// Waits for a question of the application on the node. Returns its id and the question.
-    pub(super) async fn next_question(&self) -> (String, Message) {
+    /// Waits until `take` finds a question of the application on the node.
+    pub(super) async fn next_question<T>(
+        &self,
+        take: impl Fn(&mut ClientQuestions) -> Option<T>,
+    ) -> T {
         loop {
+            let mut arrived = pin!(self.question_arrived.notified());
+            arrived.as_mut().enable();
             if let Some(question) =
-                self.update_without_waking(|machine, _| machine.questions.poll_incoming())
+                self.update_without_waking(|machine, _| take(&mut machine.questions))
             {
                 return question;
             }
-            self.question_arrived.notified().await;
+            arrived.await;
         }
     }
 

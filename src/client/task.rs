@@ -23,14 +23,14 @@ use super::{
     machine::{ClientMachine, Dial, Transmit},
     nodes::{ProbeRace, ProbeResult, Rejection},
     polls::{Polls, TRANSPORT},
-    questions::AnswerCallback,
+    questions::{AnswerCallback, ClientQuestions},
     requests::{Endpoint, HttpResponse, Purpose, Requests},
     shared::Shared,
 };
 use crate::{
     base::clock,
     id::SessionId,
-    message,
+    message::{self, question::Round},
     proto::{Backoff, wire::postman},
 };
 
@@ -191,13 +191,18 @@ impl ClientTask {
 
     /// Lets the application answer questions, several at the same time.
     async fn answer_questions(&self, answering: Option<&AnswerCallback>) -> Infallible {
-        let mut answers = FuturesUnordered::new();
+        let (mut answers, mut replies) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let shared = &self.shared;
         loop {
             tokio::select! {
                 biased;
                 Some(()) = answers.next() => {}
-                (id, question) = self.shared.next_question(), if answers.len() < MAX_ANSWERED => {
-                    answers.push(self.answer_question(id, question, answering));
+                Some(()) = replies.next() => {}
+                (id, question) = shared.next_question(ClientQuestions::poll_incoming), if answers.len() < MAX_ANSWERED => {
+                    answers.extend(answering.map(|answering| self.answer_question(id, question, answering)));
+                }
+                (id, round) = shared.next_question(ClientQuestions::poll_round), if replies.len() < ClientQuestions::MAX_ROUNDS => {
+                    replies.push(self.reply_to_round(id, round));
                 }
             }
         }
@@ -207,19 +212,16 @@ impl ClientTask {
         &self,
         id: String,
         question: message::Message,
-        answering: Option<&AnswerCallback>,
+        answering: &AnswerCallback,
     ) {
-        let answer = match (question.parse_json(), answering) {
-            (Ok(round), _) => self.shared.answering.reply(round).await,
-            (Err(_), Some(answering)) => {
-                let answer =
-                    AssertUnwindSafe(async { answering.0(question).await }).catch_unwind().await;
-                Some(answer.unwrap_or_else(|_| Err("the client failed".to_owned())))
-            }
-            (Err(_), None) => None,
-        };
-        if let Some(answer) = answer {
-            self.shared.command(|machine| machine.questions.answer(&id, answer));
+        let answer = AssertUnwindSafe(async { answering.0(question).await }).catch_unwind().await;
+        let answer = answer.unwrap_or_else(|_| Err("the client failed".to_owned()));
+        self.shared.command(|machine| machine.questions.answer(&id, answer));
+    }
+
+    async fn reply_to_round(&self, id: String, round: Round) {
+        if let Some(reply) = self.shared.answering.reply(round).await {
+            self.shared.command(|machine| machine.questions.answer(&id, reply));
         }
     }
 

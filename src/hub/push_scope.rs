@@ -2,7 +2,6 @@
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
-    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Instant,
 };
@@ -10,7 +9,7 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 
-use super::{CallTally, Hub, Incident};
+use super::{CallTally, Hub, Incident, asked_questions::AskedQuestions};
 use crate::{
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     message::Message,
@@ -64,8 +63,7 @@ pub(crate) struct CurrentCall {
     /// The route of the running handler, and its name in a channel.
     handler: RefCell<Option<(Arc<str>, Option<&'static str>)>>,
     tally: RefCell<CallTally>,
-    /// How often this run has asked each question of each user.
-    asked: RefCell<BTreeMap<(TopicName, &'static str), u64>>,
+    asked: RefCell<AskedQuestions>,
     /// True while the client waits for an answer that only its session can carry.
     awaits_answer: Cell<bool>,
     /// What the handler of a channel has returned.
@@ -133,7 +131,7 @@ impl CurrentCall {
     pub(crate) fn restart() {
         CALL.with(|call| {
             call.run.borrow_mut().restart();
-            call.asked.take();
+            call.asked.borrow_mut().restart();
             if let Some((key, _)) = &call.push {
                 call.awaits_answer.set(key.is_question());
             }
@@ -206,15 +204,9 @@ impl CurrentCall {
         keyed.or_else(|| current_push().map(|(key, scope)| scope.id_of(&key)))
     }
 
-    /// Returns the id of a question to the user with this topic. It is the same in each run of a call that has an id.
-    pub(crate) fn next_question_id(user: &TopicName, name: &'static str) -> String {
-        let Some(call_id) = Self::id() else { return uuid::Uuid::new_v4().to_string() };
-        CALL.with(|call| {
-            let mut asked = call.asked.borrow_mut();
-            let times = asked.entry((user.clone(), name)).or_default();
-            *times += 1;
-            format!("{call_id}.{name}.{times}")
-        })
+    /// Uses the current call's record of its questions to devices. Returns `None` outside a call.
+    pub(crate) fn with_asked<T>(act: impl FnOnce(&mut AskedQuestions) -> T) -> Option<T> {
+        CALL.try_with(|call| act(&mut call.asked.borrow_mut())).ok()
     }
 
     /// Returns whether a lost node may have begun the current call.

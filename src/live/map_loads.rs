@@ -6,13 +6,13 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    api::{directory::LateCluster, handler::HandlerError, state::MAX_BYTES, topic::Topic},
+    api::{directory::LateCluster, handler::HandlerError, topic::Topic},
     hub::shared_state::{Loaded, Loader},
     proto::{Close, FailedCall, wire::maps::Checksum},
 };
 
-/// The most keys that a client may load. Each change copies a page's state, so a larger one would fall behind.
-const MAX_KEYS: usize = 10_000;
+/// The size limit of a load. It leaves room for a map that several nodes have filled at once, each up to its limit.
+const MAX_BYTES: usize = 32 << 20;
 
 /// A map as clients get it. Its version is its checksum.
 #[derive(Serialize)]
@@ -35,27 +35,20 @@ pub(super) fn loader(cluster: LateCluster) -> Loader {
 }
 
 fn load(topic: &Topic) -> Result<Loaded, HandlerError> {
-    let too_large = |what| {
-        let reason = format!(
-            "the map has more than {what}, which is too much for a client: split the topic"
-        );
-        HandlerError::from(Close::from(FailedCall::too_large(reason)))
-    };
     let copy = topic.copy_of_map();
     let mut checksum = Checksum::default();
     let mut state = BTreeMap::new();
     let mut orders = BTreeMap::new();
     for entry in copy.entries() {
-        if state.len() == MAX_KEYS {
-            return Err(too_large("10,000 keys"));
-        }
         checksum ^= Checksum::of(entry.order);
         state.insert(entry.key, serde_json::from_str(entry.value)?);
         orders.insert(entry.key, entry.order.to_string());
     }
     let json = serde_json::to_vec(&LoadedMap { version: checksum.0, state, orders })?;
     if json.len() > MAX_BYTES {
-        return Err(too_large("8 MiB"));
+        let reason =
+            "the map has more than 32 MiB, which is too much for a client: split the topic";
+        return Err(Close::from(FailedCall::too_large(reason.to_owned())).into());
     }
     Ok(Loaded {
         version: Some(checksum.0.into()),

@@ -83,7 +83,7 @@ pub(crate) enum Round {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Begin {
     pub(crate) ticket: String,
-    /// The same in each run of the handler that asks.
+    /// A text that is the same in each run of the handler that asks, a dot, and a checksum of the data.
     pub(crate) id: String,
     pub(crate) within_ms: u64,
     pub(crate) data: Box<RawValue>,
@@ -98,5 +98,7 @@ pub(crate) enum Reply {
     Unknown,
     /// The time was over, and the device has not begun.
     Late,
+    /// The device has begun this question with other data, for an earlier run. It does not begin again.
+    OtherData,
     Answer(Box<RawValue>),
 }

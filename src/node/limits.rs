@@ -147,7 +147,7 @@ pub struct Limits {
     /// How many bytes the [map](crate::Topic::map) of one topic may have. An entry counts its key, its value as JSON,
     /// and 64 bytes. Defaults to 4 MiB.
     pub map_bytes: usize,
-    /// How many keys the map of one topic may have. A client loads at most 10,000, which is the default.
+    /// How many keys the map of one topic may have. Defaults to 10,000.
     pub map_keys: usize,
     /// One budget for messages, for the journals of all nodes, and for snapshots that this node receives, at
     /// least 64 MiB. It lowers `logs_bytes`, `sessions`, `keys` and the totals of maps as far as needed: 1 GiB allows 205 MiB of messages,

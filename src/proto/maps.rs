@@ -12,8 +12,7 @@
 //! # Invariants
 //!
 //! 1. `sizes` has exactly the maps with entries, and `total` is their sum.
-//! 2. `latest` is at least the number of each write that this node has known. `forgotten` is that of each tombstone
-//!    that it has dropped, or that it has skipped by a snapshot.
+//! 2. `forgotten` is at least the number of each tombstone that this node has dropped, or has skipped by a snapshot.
 
 mod limits;
 
@@ -54,8 +53,6 @@ pub struct Maps {
     total: MapSize,
     /// The latest removals, the oldest first.
     removals: VecDeque<(Instant, Arc<str>, MessageId)>,
-    /// The highest number of any write, and when this node learned of it.
-    latest: Option<(WriteNumber, Instant)>,
     forgotten: WriteNumber,
     repairs: VecDeque<(Repair, Write)>,
     pub(super) limits: MapLimits,
@@ -63,9 +60,8 @@ pub struct Maps {
 
 impl Maps {
     /// Merges a write or a removal. Returns whether it has won.
-    pub(super) fn try_merge(&mut self, name: &EntryName, mut record: Record, now: Instant) -> bool {
+    pub(super) fn try_merge(&mut self, name: &EntryName, mut record: Record) -> bool {
         let write = Write::of(name, &record);
-        self.raise_latest(write.number, now);
         if self.record(name).is_some_and(|known| record.rank() <= known.rank()) {
             return false;
         }
@@ -142,9 +138,8 @@ impl Maps {
     }
 
     /// Merges the value of a snapshot's [`marker`](Self::marker).
-    pub(super) fn merge_marker(&mut self, mut value: &[u8], now: Instant) {
-        if let (Ok(latest), Ok(forgotten)) = (value.try_get_u64(), value.try_get_u64()) {
-            self.raise_latest(WriteNumber(latest), now);
+    pub(super) fn merge_marker(&mut self, mut value: &[u8]) {
+        if let Ok(forgotten) = value.try_get_u64() {
             self.forgotten = self.forgotten.max(WriteNumber(forgotten));
         }
     }
@@ -194,9 +189,18 @@ impl Maps {
         })
     }
 
-    /// Returns the time for a new write of `node`, which is later than that of each known write.
-    pub(super) fn next_time(&self, today: Duration, node: NodeId, now: Instant) -> Time {
-        let (latest, at) = self.latest.unwrap_or((WriteNumber(0), now));
+    /// Returns the time for a new write of `node`, which is later than that of each known write of the key. Other keys
+    /// do not count, so that one wrong clock does not set all maps ahead.
+    pub(super) fn next_time(
+        &self,
+        name: &EntryName,
+        today: Duration,
+        node: NodeId,
+        now: Instant,
+    ) -> Time {
+        let kept = self.record(name).map(|record| (WriteNumber(record.number), record.since));
+        let (latest, at) =
+            kept.filter(|(number, _)| *number > self.forgotten).unwrap_or((self.forgotten, now));
         latest.time(node).next(now.saturating_duration_since(at), today, node)
     }
 
@@ -215,11 +219,10 @@ impl Maps {
         self.records.freeze()
     }
 
-    /// Returns the snapshot part with `latest` and `forgotten`, if any map was ever written.
+    /// Returns the snapshot part with `forgotten`, if any tombstone is.
     pub(super) fn marker(&self) -> Option<SnapshotPart> {
-        let (latest, _) = self.latest?;
-        let value = [latest.0.to_be_bytes(), self.forgotten.0.to_be_bytes()].concat();
-        Some(Marker::Maps.part(value.into()))
+        let WriteNumber(forgotten) = self.forgotten;
+        (forgotten > 0).then(|| Marker::Maps.part(forgotten.to_be_bytes().to_vec().into()))
     }
 
     fn record(&self, name: &EntryName) -> Option<&Record> {
@@ -229,12 +232,6 @@ impl Maps {
     /// Returns whether a write that this node has known has neither stayed, nor given way to a later value.
     fn has_removed(&self, write: &Write) -> bool {
         self.entry(&write.name).is_none_or(|kept| kept.number < write.number.0)
-    }
-
-    fn raise_latest(&mut self, number: WriteNumber, now: Instant) {
-        if self.latest.is_none_or(|(latest, _)| latest < number) {
-            self.latest = Some((number, now));
-        }
     }
 
     /// Drops the oldest tombstone, unless its key was written again since.
@@ -271,7 +268,14 @@ impl MapCopy {
         own.filter_map(|(key, record)| {
             let value = str::from_utf8(record.value.as_ref()?).ok()?;
             let written = WriteNumber(record.number).time(record.by.origin).since_1970();
-            Some(MapEntry { key, value, order: order_of(record), by: record.by, written })
+            Some(MapEntry {
+                key,
+                value,
+                order: order_of(record),
+                by: record.by,
+                written,
+                since: record.since,
+            })
         })
     }
 }
@@ -290,6 +294,8 @@ pub struct MapEntry<'a> {
     pub by: MessageId,
     /// When it was written, as the time since 1970. After a clock that was ahead, this is ahead too.
     pub written: Duration,
+    /// When it was written, by this node's clock.
+    pub since: Instant,
 }
 
 /// How much one map holds, or all together.
@@ -374,9 +380,9 @@ mod tests {
         let now = start();
         let limits = MapLimits { keys: 2, bytes: 140, total_keys: 3, ..MapLimits::default() };
         let mut maps = Maps { limits, ..Maps::default() };
-        maps.try_merge(&name("/a", "1"), record(1, Some("11"), now), now);
+        maps.try_merge(&name("/a", "1"), record(1, Some("11"), now));
         assert_eq!(maps.nearly_full(), None);
-        maps.try_merge(&name("/a", "2"), record(2, Some("22"), now), now);
+        maps.try_merge(&name("/a", "2"), record(2, Some("22"), now));
         let exceeded = |maps: &Maps, topic, key, value| {
             maps.exceeded_by(&name(topic, key), value).map(|usage| usage.setting)
         };
@@ -389,22 +395,33 @@ mod tests {
         assert_eq!(exceeded(&maps, "/a", "2", "33"), None);
 
         maps.limits = limits;
-        maps.try_merge(&name("/b", "1"), record(3, Some("1"), now), now);
+        maps.try_merge(&name("/b", "1"), record(3, Some("1"), now));
         assert_eq!(exceeded(&maps, "/b", "2", "2"), Some("total_map_keys"));
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_moves_only_the_key_that_it_wrote() {
+        let (now, today) = (start(), Duration::from_secs(1_800_000_000));
+        let ahead = WriteNumber::at(Time::NONE.next(Duration::ZERO, 2 * today, node(1)));
+        let mut maps = Maps::default();
+        maps.try_merge(&name("/a", "k"), record(ahead.0, Some("1"), now));
+        let next = |topic| maps.next_time(&name(topic, "k"), today, node(2), now).since_1970();
+        assert!(next("/a") > 2 * today);
+        assert_eq!(next("/b"), today);
     }
 
     #[test]
     fn a_tombstone_defeats_older_writes_for_a_day_and_later_ones_are_checked() {
         let now = start();
         let mut maps = Maps::default();
-        maps.try_merge(&name("/a", "k"), record(9, None, now), now);
+        maps.try_merge(&name("/a", "k"), record(9, None, now));
         maps.sweep(10, now + TOMBSTONE_FOR / 2);
-        assert!(!maps.try_merge(&name("/a", "k"), record(1, Some("1"), now), now));
+        assert!(!maps.try_merge(&name("/a", "k"), record(1, Some("1"), now)));
         assert!(maps.poll_repair().is_none());
 
         maps.sweep(10, now + TOMBSTONE_FOR);
         assert_eq!(maps.len(), 0);
-        assert!(maps.try_merge(&name("/a", "k"), record(2, Some("2"), now), now));
+        assert!(maps.try_merge(&name("/a", "k"), record(2, Some("2"), now)));
         assert!(matches!(maps.poll_repair(), Some((Repair::Check, _))));
     }
 
@@ -413,10 +430,10 @@ mod tests {
         let now = start();
         let mut maps = Maps::default();
         for (number, topic) in (0..900).zip(["/a", "/a/b", "/b"].into_iter().cycle()) {
-            maps.try_merge(&name(topic, &number.to_string()), record(number, Some("1"), now), now);
+            maps.try_merge(&name(topic, &number.to_string()), record(number, Some("1"), now));
         }
         let copy = maps.copy_of(name("/a/b", "").topic());
-        maps.try_merge(&name("/a/b", "1"), record(999, None, now), now);
+        maps.try_merge(&name("/a/b", "1"), record(999, None, now));
         let keys: Vec<u64> = copy.entries().map(|entry| entry.key.parse().unwrap()).collect();
         assert_eq!(keys.len(), 300);
         assert!(keys.iter().all(|key| key % 3 == 1));

@@ -67,10 +67,15 @@ impl<T> TopicMap<T> {
     #[doc(alias = "put", alias = "insert")]
     pub async fn set(&self, key: impl fmt::Display, value: &T) -> Result<Receipt, MapError>
     where
-        T: Serialize,
+        T: Serialize + DeserializeOwned,
     {
         let value = serde_json::to_string(value);
         let value = value.map_err(|error| JsonError::Write { reason: error.to_string() })?;
+        // For example, NaN becomes null. Each reader of the map would then fail.
+        if let Err(error) = serde_json::from_str::<T>(&value) {
+            let reason = format!("the value could not be read again: {error}");
+            return Err(JsonError::Write { reason }.into());
+        }
         self.write(&key.to_string(), Some(&value)).await
     }
 
@@ -200,7 +205,7 @@ pub enum MapError {
         /// The length of the key.
         bytes: usize,
     },
-    /// The value cannot be written as JSON. Trying again does not help.
+    /// The value cannot be written as JSON and read again, as NaN cannot. Trying again does not help.
     #[error(transparent)]
     Json(#[from] JsonError),
     /// A stored value has another type, perhaps that of an earlier release of the application.

@@ -348,6 +348,7 @@ impl From<PublishError> for Problem {
             PublishError::InvalidKey(_)
             | PublishError::InvalidTopicName(_)
             | PublishError::Json(_)
+            | PublishError::MapEvent
             | PublishError::TooManyRecipients { .. } => StatusCode::BAD_REQUEST,
         };
         Self::new(status, err.to_string())

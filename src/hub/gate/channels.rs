@@ -8,7 +8,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
 
 use super::{Access, Denial, Requester, Right, run_guard_within};
-use crate::{hub::ChannelKinds, id::{Principal, TopicName}, proto::Close};
+use crate::{
+    hub::ChannelKinds,
+    id::{Principal, TopicName},
+    proto::Close,
+};
 
 /// How long a new connection waits for the guard of who is online.
 const ONLINE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -57,7 +57,7 @@ impl Core {
         self.make_room_for(topic, now).map_err(MapRefused::Topic)?;
         // The event gets the same time, which must follow those of the topic's other messages.
         let earliest = self.next_time_in(topic, now).since_1970();
-        let number = WriteNumber::at(self.replica.maps().next_time(earliest, self.id, now));
+        let number = WriteNumber::at(self.replica.maps().next_time(&name, earliest, self.id, now));
         let number = if value.is_some() { number } else { number.removal() };
         let value = value.map(|value| Bytes::copy_from_slice(value.as_bytes()));
         Ok(self

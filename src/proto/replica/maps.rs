@@ -57,7 +57,6 @@ impl MapMerge {
         (name, record): (&EntryName, Record),
         is_known: bool,
         sender_knew: impl Fn(MessageId) -> bool,
-        now: Instant,
     ) {
         if maps.entry(name).is_some_and(|own| own.by != record.by && sender_knew(own.by)) {
             maps.forget(name);
@@ -66,7 +65,7 @@ impl MapMerge {
             self.kept_by_sender.insert(record.by);
         }
         if !is_known {
-            maps.try_merge(name, record.clone(), now);
+            maps.try_merge(name, record.clone());
         }
         if record.value.is_some() {
             maps.handle_kept_elsewhere(Write::of(name, &record));
@@ -109,14 +108,14 @@ impl Replica {
         let (id, number) = (record.by, WriteNumber(record.number));
         if number.is_repeated_removal() {
             // Its time is in the past, which would confuse the log's order. So its node publishes the event.
-            self.maps.try_merge(name, record, now);
+            self.maps.try_merge(name, record);
             return;
         }
         let time = number.time(id.origin);
         let value = record.value.as_deref().map(String::from_utf8_lossy);
         let event = Message::text(name.event(value.as_deref(), order_of(&record)));
         let entry = Entry::new(id, name.topic().clone(), Recipients::Everyone, time.stamp(event));
-        let has_won = self.maps.try_merge(name, record, now);
+        let has_won = self.maps.try_merge(name, record);
         let is_history = false;
         self.store(Arc::new(if has_won { entry } else { entry.emptied(is_history) }), now);
     }

@@ -121,7 +121,7 @@ impl Replica {
                 self.merge_suspended(&part, &restoring.news, now);
             }
             if let Some(value) = Marker::Maps.value_in(&part) {
-                self.maps.merge_marker(value, now);
+                self.maps.merge_marker(value);
             }
             self.merge_part(restoring, part, now);
             merged += 1;
@@ -181,7 +181,7 @@ impl Replica {
                 let since = now.checked_sub(age).unwrap_or(now);
                 let record = Record { number, by, since, value };
                 if let Some(name) = EntryName::parse(&name) {
-                    return self.merge_map_record(restoring, &name, record, now);
+                    return self.merge_map_record(restoring, &name, record);
                 }
                 self.merge_record(restoring, &name, record);
                 restoring.records.insert(name);
@@ -230,11 +230,10 @@ impl Replica {
         restoring: &mut SnapshotMerge,
         name: &EntryName,
         record: Record,
-        now: Instant,
     ) {
         let is_known = self.knew_before(restoring, record.by);
         let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
-        restoring.maps.merge(&mut self.maps, (name, record), is_known, sender_knew, now);
+        restoring.maps.merge(&mut self.maps, (name, record), is_known, sender_knew);
     }
 
     /// Compares some more of this node's own entries with those of the snapshot. Returns true if none is left.

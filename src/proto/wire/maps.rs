@@ -21,7 +21,13 @@ const MAP: &str = "map ";
 const CHECK: &str = "check ";
 
 /// How the event of each write and removal begins.
-pub(crate) const EVENT_PREFIX: &str = r#"["map:"#;
+const EVENT_PREFIX: &str = r#"["map:"#;
+
+/// Returns whether a message looks like the event of a write or a removal.
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) fn is_event(message: &[u8]) -> bool {
+    message.starts_with(EVENT_PREFIX.as_bytes())
+}
 
 /// A topic and one key of its map.
 #[derive(Clone, Debug)]

@@ -115,3 +115,75 @@ fn a_device_begins_once_although_the_handler_runs_again() {
         assert_eq!((answers.unwrap(), runs.load(Relaxed)), ([2, 4], 2));
     });
 }
+
+/// The questions of one run. Before a negative number, the device is not ready at first. It refuses 0.
+type Run = &'static [i32];
+
+/// Lets a handler ask the questions of `first`, kills its node, and lets the next run ask those of `second`. Returns what
+/// that run has got, and what the device has begun.
+fn ask_in_two_runs(first: Run, second: Run) -> (Vec<Result<u32, AskError>>, Vec<u32>) {
+    let (ended, mut ends) = tokio::sync::mpsc::unbounded_channel();
+    let runs = Arc::new(AtomicU32::new(0));
+    let command = move |caller: Caller| {
+        let (ended, is_first) = (ended.clone(), runs.fetch_add(1, Relaxed) == 0);
+        async move {
+            let (press, mut results) = (caller.cluster().user("press"), Vec::new());
+            for &number in if is_first { first } else { second } {
+                if number < 0 {
+                    let result = press.ask(DOUBLE, number.unsigned_abs(), Duration::ZERO).await;
+                    assert_eq!(result, Err(AskError::NotBegun));
+                }
+                results.push(press.ask(DOUBLE, number.unsigned_abs(), WITHIN).await);
+            }
+            ended.send(results).unwrap();
+            pending::<Result>().await
+        }
+    };
+    let app =
+        App::new().sign_in(by_query).channel("/hall", Channel::new(anyone).on("command", command));
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let (_device, me) = device(&cluster, 1).await;
+        let (begin, mut begun) = tokio::sync::mpsc::unbounded_channel();
+        me.answer(DOUBLE, move |number, _| {
+            begin.send(number).unwrap();
+            async move { if number == 0 { Err("jammed".to_owned()) } else { Ok(2 * number) } }
+        });
+        let operator = cluster.connect(0, "/live").await.unwrap();
+        let hall = operator.subscribe("/hall").await.unwrap();
+        let crash = async {
+            ends.recv().await;
+            cluster.crash(0);
+            ends.recv().await.unwrap()
+        };
+        tokio::select! {
+            biased;
+            results = crash => (results, std::iter::from_fn(|| begun.try_recv().ok()).collect()),
+            answer = hall.call::<()>("command", ()) => panic!("{answer:?}"),
+        }
+    })
+}
+
+#[test]
+fn a_second_run_on_another_path_repeats_no_command_and_gets_no_wrong_answer() {
+    const UNKNOWN: Result<u32, AskError> = Err(AskError::Unanswered);
+    let jammed = Err(AskError::Refused { reason: "jammed".to_owned() });
+    assert_eq!(ask_in_two_runs(&[1], &[1, 2]), (vec![Ok(2), Ok(4)], vec![1, 2]));
+    assert_eq!(ask_in_two_runs(&[1, 2, 3], &[3, 4]), (vec![UNKNOWN, UNKNOWN], vec![1, 2, 3]));
+    assert_eq!(ask_in_two_runs(&[2], &[1, 2]), (vec![UNKNOWN, Ok(4)], vec![2]));
+    assert_eq!(ask_in_two_runs(&[-1], &[1]), (vec![Ok(2)], vec![1]));
+    assert_eq!(ask_in_two_runs(&[0], &[0]), (vec![jammed], vec![0]));
+}
+
+#[test]
+fn a_device_answers_a_burst_although_some_of_its_functions_hang() {
+    let cluster = Cluster::builder(1).mount(App::new().sign_in(by_query)).start().unwrap();
+    cluster.run(async {
+        let (_client, me) = device(&cluster, 1).await;
+        me.answer(DOUBLE, async |number, _| if number < 20 { pending().await } else { Ok(number) });
+        let press = cluster.handle(0).user("press");
+        let asks = (0..1_000).map(|number| press.ask(DOUBLE, number, WITHIN));
+        let results = futures_util::future::join_all(asks).await;
+        assert_eq!(results.iter().flatten().count(), 980);
+    });
+}

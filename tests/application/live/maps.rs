@@ -47,7 +47,7 @@ fn a_reader_gets_each_entry_and_then_each_change_of_any_node() {
         here.set(7, &2).await.unwrap();
         here.set(7, &3).await.unwrap();
         here.remove("a").await.unwrap();
-        cluster.topic(0, "no channel").unwrap().map().set("text", &"x").await.unwrap();
+        cluster.topic(0, "no channel").unwrap().map().set("text", &true).await.unwrap();
         assert_eq!(next().await, Ok(("7".to_owned(), Some(2))));
         assert_eq!(next().await, Ok(("7".to_owned(), Some(3))));
         assert_eq!(next().await, Ok(("a".to_owned(), None)));
@@ -148,21 +148,30 @@ fn a_full_map_refuses_and_leaves_room_for_others() {
 }
 
 #[test]
-fn a_client_loads_at_most_ten_thousand_keys() {
-    let cluster =
-        builder().nodes(1).core_limits(|limits| limits.maps.keys = 20_000).start().unwrap();
+fn a_client_loads_a_map_that_several_nodes_have_filled_at_once() {
+    let cluster = builder().nodes(2).start().unwrap();
     cluster.run(async {
-        let map = cluster.topic(0, "/map/1").unwrap().map::<u32>();
-        for key in 0..10_000 {
-            map.set(key, &key).await.unwrap();
+        let maps = [0, 1].map(|node| cluster.topic(node, "/map/1").unwrap().map::<u32>());
+        for key in 0..9_999 {
+            maps[0].set(key, &key).await.unwrap();
         }
+        maps[0].set(0, &0).await.unwrap().stored(1).await;
+        let last = [maps[0].set("a", &0).await.unwrap(), maps[1].set("b", &0).await.unwrap()];
+        last[1].stored(1).await;
         let client = cluster.connect(0, "/live").await.unwrap();
-        assert_eq!(client.shared_state::<Entries>("/map/1").await.unwrap().state().len(), 10_000);
-        map.set("one more", &0).await.unwrap();
-        assert_eq!(
-            client.shared_state::<Entries>("/map/1").await.unwrap_err().code(),
-            Some("too_large")
-        );
+        assert_eq!(client.shared_state::<Entries>("/map/1").await.unwrap().state().len(), 10_001);
+    });
+}
+
+#[test]
+fn neither_an_unreadable_value_nor_an_imitated_event_gets_into_a_map() {
+    let cluster = builder().nodes(1).start().unwrap();
+    cluster.run(async {
+        let topic = cluster.topic(0, "/map/1").unwrap();
+        assert!(matches!(topic.map().set("mean", &f64::NAN).await, Err(MapError::Json(_))));
+        let imitated = r#"["map:set",{"key":"a","value":1,"order":"f"}]"#;
+        assert_eq!(topic.publish(imitated).await.unwrap_err(), exosphere::PublishError::MapEvent);
+        cluster.topic(0, "no map").unwrap().publish(imitated).await.unwrap();
     });
 }
 

@@ -3,6 +3,7 @@
 //   node seeded/cases.mjs [--only WORDS] [--script FOLDER]
 
 import assert from "node:assert/strict";
+import { Answering } from "../../../src/server/script/parts/answering.js";
 import { readArguments, run } from "../support/clients.mjs";
 import { BOARD, reduce } from "./board.mjs";
 import { Browser, compile } from "./browser.mjs";
@@ -84,6 +85,17 @@ const CASES = {
     for (const topic of after) client.subscribe(topic);
     while (!after.some((topic) => cluster.isRead(topic))) await clock.pass(1);
     assert.deepEqual(before.filter((topic) => cluster.isRead(topic)), []);
+  },
+
+  async "a device runs a question once, also if it fails or comes again with other data"(_world) {
+    const [answering, runs] = [new Answering(), []];
+    answering.add("stop", { run: (line) => (runs.push(line), Promise.reject(new Error("jammed"))), isActive: () => true });
+    const ask = async (line) => {
+      const { ticket } = /** @type {any} */ (await answering.reply('{"exosphere:offer":"stop"}'));
+      const begin = { ticket, id: `call.stop.1.checksum${line}`, withinMs: 60_000, data: line };
+      return answering.reply(JSON.stringify({ "exosphere:begin": begin })).catch(({ message }) => message);
+    };
+    assert.deepEqual([await ask(1), await ask(1), await ask(2), runs], ["jammed", "jammed", "otherData", [1]]);
   },
 
   async "a redirect stays the reason why a page is not connected"({ open, clock, line }) {

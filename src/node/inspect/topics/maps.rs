@@ -5,6 +5,7 @@ use std::{num::NonZeroUsize, ops::Bound};
 use super::{MAX_PAGE_BYTES, MAX_SHOWN_BYTES, millis};
 use crate::{
     api::reports::{MapEntryReport, MapReport},
+    base::clock,
     id::TopicName,
     node::Node,
     proto::Core,
@@ -62,14 +63,18 @@ impl Node {
         let entries = copy.entries_from(first).take_while(|entry| entry.key.starts_with(prefix));
         let reports = entries.map(|entry| {
             let text = &entry.value[..entry.value.floor_char_boundary(shown_bytes)];
-            let report = MapEntryReport {
-                key: entry.key.to_owned(),
-                text: text.to_owned(),
-                cut: text.len() < entry.value.len(),
-                bytes: entry.value.len(),
-                written_ms: millis(entry.written),
-                node: entry.by.origin.to_string(),
-            };
+            let report =
+                MapEntryReport {
+                    key: entry.key.to_owned(),
+                    text: text.to_owned(),
+                    cut: text.len() < entry.value.len(),
+                    bytes: entry.value.len(),
+                    // A clock that was ahead has left a time in the future.
+                    written_ms: millis(entry.written).min(clock::unix_millis().saturating_sub(
+                        millis(clock::now().saturating_duration_since(entry.since)),
+                    )),
+                    node: entry.by.origin.to_string(),
+                };
             (entry.key, report)
         });
         Page { total: prefix.is_empty().then_some(size.keys), ..Page::first(reports, limit) }

@@ -3,7 +3,7 @@
 import { now, parseOrText, randomId } from "./common.js";
 
 // How many tickets and how many answers are remembered. At the limit, the oldest is forgotten.
-const REMEMBERED_QUESTIONS = 256;
+const REMEMBERED_QUESTIONS = 4096;
 
 /**
  * @typedef {{ run: (data: any, info: { id: string }) => unknown, isActive: () => boolean }} AnswerFunction
@@ -16,7 +16,7 @@ export class Answering {
   #functions = new Map();
   /** @type {Map<string, { run: AnswerFunction["run"], at: number, atWallClock: number }>} The offers that were accepted. */
   #tickets = new Map();
-  /** @type {Map<string, Promise<unknown>>} The questions that have begun and not failed, by their ids. */
+  /** @type {Map<string, { id: string, answer: Promise<unknown> }>} The questions that have begun, by their ids without the checksums. */
   #begun = new Map();
 
   /** @type {(name: string, added: AnswerFunction) => () => void} Sets the function of a question. Returns one that removes it. */
@@ -52,17 +52,14 @@ export class Answering {
     // An earlier page load may have used the ticket.
     if (!this.#tickets.delete(ticket)) return undefined;
     const { run, at, atWallClock } = accepted;
-    if (!this.#begun.has(id)) {
+    const place = id.slice(0, id.lastIndexOf("."));
+    if (!this.#begun.has(place)) {
       // The monotonic clock may stop while the system sleeps, and the wall clock may go back.
       if (Math.max(now() - at, Date.now() - atWallClock) >= withinMs) return "late";
-      rememberLatest(this.#begun, id, new Promise((resolve) => resolve(run(data, { id }))));
+      rememberLatest(this.#begun, place, { id, answer: new Promise((resolve) => resolve(run(data, { id }))) });
     }
-    try {
-      return { answer: (await this.#begun.get(id)) ?? null };
-    } catch (error) {
-      this.#begun.delete(id);
-      throw error;
-    }
+    const begun = this.#begun.get(place);
+    return begun.id === id ? { answer: (await begun.answer) ?? null } : "otherData";
   }
 }
 
