@@ -1,7 +1,7 @@
 // Compares 500 pending changes of a state of 5,000 rows with 500 plain calls of the same handler.
 //
-//   cargo build --release -p exosphere-external-tests --bin contract-site
-//   node benches/pending.mjs target/release/contract-site [--script FOLDER]
+//   cargo build --profile full -p exosphere-external-tests --bin contract-site
+//   node benches/pending.mjs target/full/contract-site [--script FOLDER]
 //
 // It needs the npm packages of `tests/clients`. Each round lasts until the state has all changes.
 
