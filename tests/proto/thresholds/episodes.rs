@@ -312,6 +312,8 @@ fn starve(cluster: &mut Cluster) {
     let new = cluster.start();
     let mut limits = cluster.limits;
     limits.at_once = NonZeroUsize::MIN;
+    // A node's budget also lowers these, and with them their room in a snapshot.
+    limits.maps = limits.within(Some(0)).maps;
     for memory_bytes in [1_000, 100_000] {
         limits.memory_bytes = Some(memory_bytes);
         let (core, now) = cluster.at(new);

@@ -26,6 +26,8 @@ pub(super) const COUNTED: &[&str] = &[
 const NODES: usize = 3;
 const MILLI: Duration = Duration::from_millis(1);
 
+const START_WITHIN: Duration = Duration::from_secs(60);
+
 /// Enough for a client to return, for two checksums, and for a load.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
@@ -191,7 +193,9 @@ impl Story<'_> {
     async fn start_device(&mut self, place: usize) {
         let Place { uplink, polls, device } = &mut self.places[place];
         if device.is_none() {
-            *device = Device::start(uplink, *polls, &self.record).await;
+            // A subscription waits for as long as a fault lasts, and only this story can end that.
+            let started = timeout(START_WITHIN, Device::start(uplink, *polls, &self.record)).await;
+            *device = started.ok().flatten();
         }
     }
 
