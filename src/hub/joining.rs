@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use tokio::sync::Notify;
 
 use super::{Links, Reachability};
 use crate::proto::SmallMap;
@@ -29,6 +30,7 @@ pub(crate) struct JoinStatus {
     reachability: Mutex<Reachability>,
     /// Why the node sends its clients away, with a text for each reason. Unlike the rest, these can come back.
     unfit: RwLock<SmallMap<Unfit, String>>,
+    unfit_changed: Notify,
 }
 
 /// A reason why a node that has joined sends its clients to other nodes.
@@ -129,10 +131,22 @@ impl JoinStatus {
             Some(why) => unfit.insert(reason, why),
             None => unfit.remove(&reason),
         };
+        self.unfit_changed.notify_waiters();
     }
 
     pub(crate) fn is_unfit_for(&self, reason: Unfit) -> bool {
         self.unfit.read().contains_key(&reason)
+    }
+
+    /// Waits until this node sends its clients to other nodes.
+    pub(crate) async fn until_unfit(&self) {
+        loop {
+            let changed = self.unfit_changed.notified();
+            if self.why_unfit().is_some() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Returns why a node that has joined sends its clients to other nodes, if it does.

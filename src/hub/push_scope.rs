@@ -228,6 +228,15 @@ impl CurrentCall {
         shared.unwrap_or_else(|_| random())
     }
 
+    /// Returns whether the current call is stored, and another node has taken over its session.
+    pub(crate) fn has_moved(hub: &Hub) -> bool {
+        let has_moved = |call: &Self| {
+            let owner = hub.read(|core| core.replica().owner(call.session));
+            call.push.is_some() && owner.is_some_and(|owner| owner != hub.id())
+        };
+        CALL.try_with(has_moved).unwrap_or(false)
+    }
+
     /// Returns whether the current call has expired or was withdrawn since it began.
     pub(crate) fn is_given_up(hub: &Hub) -> bool {
         use crate::base::clock;

@@ -62,12 +62,14 @@ use super::{
 use crate::{
     api::handler::{ErrorOrigin, SqlFault},
     base::{Tasks, clock},
-    hub::{Incident, Warnings},
+    hub::{CurrentCall, Incident, Unfit, Warnings},
     id::TopicName,
 };
 
 /// After how long without any answer of the database a run is given up, so that another node can try.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
+
+const CHECK_MOVED_EVERY: Duration = Duration::from_millis(250);
 
 /// The subject of the warning about an old schema.
 const OLD_SCHEMA: &str = "revision 1";
@@ -155,6 +157,21 @@ impl Database {
         warnings.set(Incident::Schema, OLD_SCHEMA, is_old.then_some("this version has revision 2"));
     }
 
+    /// Runs a call, unless this node has sent its client away for the database's sake. The client's next node is faster,
+    /// and the call's record lets only one run commit.
+    async fn run_unless_moved(&self, call: TransactionalCall<'_>) -> Result<CallAnswer> {
+        let hub = call.session.hub();
+        let mut running = pin!(self.run_call(call));
+        loop {
+            if let Ok(result) = timeout(CHECK_MOVED_EVERY, running.as_mut()).await {
+                return result;
+            }
+            if hub.join_status().is_unfit_for(Unfit::NoDatabase) && CurrentCall::has_moved(hub) {
+                return Err(Retry::because("another node is nearer to the database").into());
+            }
+        }
+    }
+
     /// Runs `work`, unless the database stops answering this node. Says which of its errors another run can avoid.
     async fn supervise<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         const TICK: Duration = Duration::from_secs(1);
@@ -189,7 +206,7 @@ impl Database {
 
 impl Transactions for Database {
     fn run<'a>(&'a self, call: TransactionalCall<'a>) -> BoxFuture<'a, Result<CallAnswer>> {
-        Box::pin(self.supervise(self.run_call(call)))
+        Box::pin(self.supervise(self.run_unless_moved(call)))
     }
 
     fn look_up<'a>(

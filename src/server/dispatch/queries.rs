@@ -59,7 +59,11 @@ impl Server {
             self.application.mailbox(&permit, no_session).ok_or_else(responses::not_found)?;
         let hub = Arc::clone(&self.hub);
         let mut answering = Box::pin(async move {
-            let answer = mailbox.ask_for_answer(&hub, &permit, Call::Message(query)).await?;
+            let answer = tokio::select! {
+                biased;
+                answer = mailbox.ask_for_answer(&hub, &permit, Call::Message(query)) => answer?,
+                () = hub.join_status().until_unfit() => return Err(left_to_other_nodes()),
+            };
             Ok(Body::from(answer.unwrap_or_else(|| Message::text("null")).as_bytes().clone()))
         });
         let body = match timeout(LONGEST_SILENCE, &mut answering).await {
@@ -90,6 +94,13 @@ impl Server {
             format!("this channel has no query \"{query:.64}\": add it with `Channel::query`");
         Err(Refusal::own(code::UNKNOWN_EVENT, why))
     }
+}
+
+/// Returns the end of a query whose node has become unfit. The client repeats it, and a balancer finds another node.
+fn left_to_other_nodes() -> Close {
+    Refusal::temporary("this node cannot finish the query: ask another")
+        .with_code(code::UNAVAILABLE)
+        .into()
 }
 
 /// Returns the body for a query that has failed after its response had begun.

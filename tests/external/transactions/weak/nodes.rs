@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use exosphere::{
-    client::{Client, ListenError},
-    live::{Allow, Channel, Result, Retry, State},
+    client::{self, Client, ListenError},
+    live::{Allow, Channel, Data, Result, Retry, State},
     postgres::Tx,
 };
 use rustix::process::Signal;
 use sqlx::PgPool;
 
 use super::{
+    Wired,
     cable::Cable,
     honest::{self, LONG_WAIT},
     list,
@@ -82,6 +83,70 @@ async fn a_node_that_alone_has_a_slow_way_to_the_database_is_named_and_not_ready
         node.cable.delay(Duration::ZERO);
         honest::calms_down(&node.tower.node).await;
     }
+}
+
+/// Starts two nodes, and a client on the first, whose way to the database then takes `delay` in each direction.
+///
+/// `chat` makes as many round trips as its data says, and `add_slowly` does that before it adds an item.
+async fn with_one_distant(site: &Site, delay: Duration) -> ([Wired; 2], Client, client::Channel) {
+    async fn chat(tx: &mut Tx, round_trips: u32) -> Result {
+        for _ in 0..round_trips {
+            sqlx::raw_sql("SELECT 1").execute(&mut **tx).await?;
+        }
+        Ok(())
+    }
+    let list = || {
+        let query = async |mut tx: Tx, Data(round_trips)| chat(&mut tx, round_trips).await;
+        list().query("chat", query).on("add_slowly", async |mut tx: Tx, Data(round_trips)| {
+            chat(&mut tx, round_trips).await?;
+            add(tx, Data("tea".to_owned())).await
+        })
+    };
+    let nodes = [site.wire(8, list()).await, site.wire(8, list()).await];
+    meet(nodes.each_ref().map(|node| &node.tower.node)).await;
+    let ana =
+        Client::builder([format!("ws://{}/live?user=ana", nodes[0].tower.http)]).await.unwrap();
+    let list = ana.subscribe("/list/1").await.unwrap();
+    nodes[0].cable.delay(delay);
+    (nodes, ana, list)
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_call_that_a_distant_node_has_begun_follows_its_client() {
+    let site = Site::new().await;
+    let (_nodes, _ana, list) = with_one_distant(&site, Duration::from_millis(500)).await;
+
+    // On the first node, it would take longer than a handler may.
+    list.call::<serde_json::Value>("add_slowly", 100).await.unwrap();
+
+    assert_eq!(site.items().await, ["tea"]);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_distant_node_ends_its_queries_so_that_clients_ask_another() {
+    let site = Site::new().await;
+    let (nodes, ana, _) = with_one_distant(&site, Duration::from_millis(500)).await;
+    let session = ana.session();
+    let target = format!(
+        "/live?user=ana&X-Exosphere-Query=1&X-Exosphere-Channel=/list/1&X-Atmosphere-tracking-id={session}"
+    );
+
+    let posted = post(nodes[0].tower.http, &target, br#"["chat",100]"#).await;
+
+    assert!(posted.body.contains(r#""error":"unavailable""#), "{}", posted.body);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_distant_node_finishes_a_call_that_no_other_node_would_run() {
+    let site = Site::new().await;
+    let (nodes, ..) = with_one_distant(&site, Duration::from_millis(200)).await;
+
+    let posted = post(nodes[0].tower.http, "/list/1?user=ana", br#"["add_slowly",20]"#).await;
+
+    assert_eq!([posted.status, get(nodes[0].tower.http, "/healthz").await.status], [200, 503]);
 }
 
 #[tokio::test]
