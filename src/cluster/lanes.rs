@@ -169,13 +169,13 @@ async fn finish_snapshot(mut stream: SendStream, hub: &Hub, peer: NodeId) {
 #[derive(Default)]
 struct Backlog {
     bytes: u64,
-    /// How much the connection had sent at the last check.
+    /// How much the connection had sent and not lost at the last check.
     sent_bytes: u64,
 }
 
 impl Backlog {
     /// Adds a written batch of `bytes` to the estimate of unsent data. Then waits until that estimate is at most the
-    /// congestion window plus four batches, which keeps the link busy, or until the connection closes. Checks four
+    /// congestion window plus a reserve, which keeps the link busy, or until the connection closes. Checks four
     /// times per round trip. A batch that is not full is neither counted nor waited for.
     async fn wait_after(&mut self, bytes: usize, connection: &Connection) {
         if bytes < BATCH_BYTES {
@@ -185,11 +185,11 @@ impl Backlog {
         tokio::task::yield_now().await;
         loop {
             let stats = connection.stats();
-            self.bytes = self.bytes.saturating_sub(stats.udp_tx.bytes - self.sent_bytes);
-            self.sent_bytes = stats.udp_tx.bytes;
-            if self.bytes <= stats.path.cwnd + 4 * BATCH_BYTES as u64
-                || connection.close_reason().is_some()
-            {
+            let sent_bytes = stats.udp_tx.bytes.saturating_sub(stats.path.lost_bytes);
+            self.bytes = (self.bytes + self.sent_bytes).saturating_sub(sent_bytes);
+            self.sent_bytes = sent_bytes;
+            let reserve = stats.path.cwnd.min(4 * BATCH_BYTES as u64);
+            if self.bytes <= stats.path.cwnd + reserve || connection.close_reason().is_some() {
                 return;
             }
             tokio::time::sleep((stats.path.rtt / 4).max(std::time::Duration::from_micros(500)))

@@ -124,6 +124,7 @@ mod kind {
     pub(super) const DETOUR: u8 = 53;
     pub(super) const GRACE_PERIODS: u8 = 54;
     pub(super) const OUTCOMES_CONFIRMED: u8 = 55;
+    pub(super) const DONOR: u8 = 56;
 }
 
 /// The revisions of the protocol, by what each has added. A node names its own in its hello.

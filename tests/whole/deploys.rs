@@ -7,6 +7,7 @@
 //! 250 kB to 5 MB a second.
 
 mod long_runs;
+mod narrow;
 mod quiet;
 mod rules;
 mod senders;

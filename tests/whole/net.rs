@@ -90,6 +90,8 @@ struct State {
     /// How long a link takes for each byte, and when each link has sent what it was given.
     per_byte: Duration,
     free: BTreeMap<(usize, usize), Instant>,
+    /// The lines into machines that all senders share.
+    downlinks: BTreeMap<usize, Downlink>,
     /// The `(from, to)` pairs of machines whose datagrams are dropped.
     cuts: BTreeSet<(usize, usize)>,
     ports: BTreeMap<SocketAddr, Vec<Weak<Port>>>,
@@ -100,6 +102,27 @@ struct State {
     trace: Trace,
 }
 
+/// The narrow line into a machine.
+struct Downlink {
+    per_byte: Duration,
+    /// When it has sent what it was given.
+    free: Instant,
+    /// How many bytes it has carried from each machine.
+    carried: BTreeMap<usize, usize>,
+}
+
+impl Downlink {
+    /// Returns when a datagram has passed the line. `None` if its queue is full.
+    fn carry(&mut self, from: usize, bytes: usize, now: Instant) -> Option<Instant> {
+        if self.free > now + QUEUE {
+            return None;
+        }
+        self.free = now.max(self.free) + self.per_byte * bytes as u32;
+        *self.carried.entry(from).or_default() += bytes;
+        Some(self.free)
+    }
+}
+
 impl Net {
     pub(crate) fn new(dice: Dice, conditions: NetConditions) -> Arc<Self> {
         let trace = Trace { datagrams: 0, bytes: 0, hash: 0xcbf2_9ce4_8422_2325 };
@@ -108,6 +131,7 @@ impl Net {
             conditions,
             per_byte: Duration::ZERO,
             free: BTreeMap::new(),
+            downlinks: BTreeMap::new(),
             cuts: BTreeSet::new(),
             ports: BTreeMap::new(),
             last: BTreeMap::new(),
@@ -130,6 +154,18 @@ impl Net {
     /// Limits each link. One that is more than [`QUEUE`] behind drops datagrams.
     pub(crate) fn set_bandwidth(&self, bytes_per_second: u32) {
         self.state().per_byte = Duration::from_secs(1) / bytes_per_second;
+    }
+
+    /// Lets everything that goes to a machine share one line.
+    pub(crate) fn set_downlink(&self, to: usize, bytes_per_second: u32) {
+        let per_byte = Duration::from_secs(1) / bytes_per_second;
+        let downlink = Downlink { per_byte, free: now(), carried: BTreeMap::new() };
+        self.state().downlinks.insert(to, downlink);
+    }
+
+    /// Returns how many bytes from one machine have passed the downlink of another.
+    pub(crate) fn carried(&self, from: usize, to: usize) -> usize {
+        self.state().downlinks[&to].carried.get(&from).copied().unwrap_or(0)
     }
 
     /// Drops everything from one machine to another.
@@ -201,7 +237,11 @@ impl Net {
                 continue;
             }
             *free = now.max(*free) + state.per_byte * datagram.len() as u32;
-            let now = *free;
+            let passed = match state.downlinks.get_mut(&port.machine) {
+                Some(downlink) => downlink.carry(from.machine, datagram.len(), *free),
+                None => Some(*free),
+            };
+            let Some(now) = passed else { continue };
             let NetConditions { delay, lost, doubled, late } = state.conditions;
             let copies =
                 u64::from(!state.dice.happens(lost)) + u64::from(state.dice.happens(doubled));

@@ -105,6 +105,7 @@ pub(crate) fn encode(frame: &Frame) -> Encoded {
         Frame::Fleeting(message) => Encoded::fleeting(message),
         Frame::Goodbye => Encoded::goodbye(),
         Frame::GracePeriods(periods) => Encoded::grace_periods(periods),
+        Frame::Donor(donor) => Encoded::donor(*donor),
         Frame::Confirm => Encoded::confirm(),
         Frame::AnswersQueries => Encoded::answers_queries(),
         Frame::ClaimQuery(query) => Encoded::claim_query(query),
@@ -145,6 +146,7 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         ("answers-queries", Frame::AnswersQueries),
         ("claim-answer", Frame::ClaimAnswer(query.answer(position(&[(1, 41)])))),
         ("claim-query", Frame::ClaimQuery(query)),
+        ("donor", Frame::Donor(node(2))),
         (
             "detour",
             Frame::Detour {

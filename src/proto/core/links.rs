@@ -98,6 +98,7 @@ impl Core {
             let is_new = !self.peers.liveness.is_live(node);
             if is_new {
                 self.waits.handle_peers_changed(now);
+                self.peers.handle_newcomer(node, self.replica.applied().get(self.id), now);
                 let live = self.peers.liveness.live().len();
                 self.sync.minority.handle_found(node, live, self.limits.session_kept, now);
             }
@@ -179,6 +180,7 @@ impl Core {
                 self.peers.pass_on(peer, from, to, Encoded::detour(to, from, frame));
             }
             Frame::Detour { from, frame, .. } => self.handle_detour(from, &frame, now),
+            Frame::Donor(donor) => self.peers.handle_donor(peer, donor, now),
             Frame::Report(report) => self.handle_report(peer, report, now),
             Frame::Pull { origin, from } => self.peers.handle_pull(peer, origin, from),
             Frame::Snapshot { number, index, part } => {

@@ -315,7 +315,7 @@ impl Core {
     /// Returns whether pushes wait for their copies, because the peers that must store them are catching up.
     #[cfg(feature = "node")]
     pub(crate) fn is_stalled_by_catch_up(&self, now: Instant) -> bool {
-        let needed = self.limits.durability.peers().min(self.peers.liveness.live().len());
+        let needed = self.peers.awaited_copies(self.limits.durability, now);
         self.pushes.has_unstored_pushes() && self.peers.able_to_store(&self.replica, now) < needed
     }
 
@@ -345,7 +345,8 @@ mod tests {
     #[test]
     fn a_lasting_wait_for_a_peer_that_needs_a_snapshot_is_noticed() {
         let tail = TailLimits { ops: NonZeroUsize::MIN, ..TailLimits::default() };
-        let limits = CoreLimits { tail, ..CoreLimits::default() };
+        let limits =
+            CoreLimits { tail, durability: Durability::Strict(1), ..CoreLimits::default() };
         let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
         let attach = |session| {
             core.attach(None, SessionId::from_bits(session), "/a", &Holder::default(), now).key

@@ -319,6 +319,7 @@ impl Core {
         }
         self.close_idle(now);
         self.peers.drop_stale_parts(now);
+        self.peers.name_donor(now);
         self.retire_dead_nodes(now);
     }
 

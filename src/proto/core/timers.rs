@@ -53,7 +53,7 @@ enum Timer {
     Fences,
     /// Reports the people who have left.
     Presence,
-    /// Acknowledges the pushes that have waited long enough for a lost peer.
+    /// Acknowledges the pushes that have waited long enough for a peer that is lost or catching up.
     Acknowledgements,
     /// Merges the next slice of a snapshot.
     Restoration,

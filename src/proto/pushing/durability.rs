@@ -10,9 +10,10 @@ use crate::id::PushKey;
 /// How safely a push is stored before it is acknowledged, so that its client need not send it
 /// again.
 ///
-/// This level may be out of reach, because there are fewer nodes or the disk failed. Then a push is
-/// acknowledged as soon as that is certain, which takes two seconds. The acknowledgement names the
-/// [`Level`] that was reached. Only [`Strict`](Self::Strict) makes no such exception.
+/// This level may be out of reach, because there are fewer nodes, a new node is still catching up, or
+/// the disk failed. Then a push is acknowledged as soon as that is certain, which takes two seconds.
+/// The acknowledgement names the [`Level`] that was reached. Only
+/// [`Strict`](Self::Strict) makes no such exception.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Durability {

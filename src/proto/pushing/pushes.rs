@@ -21,6 +21,7 @@ use crate::{
         AttachmentKey, CloseReason, Durability, Level, PostKey, Threshold,
         readers::attachments::Attachments,
         replication::{disk::Disk, peers::Peers},
+        tools::deadlines::earlier,
     },
 };
 
@@ -51,6 +52,8 @@ pub(crate) struct Pushes {
     unstored: VecDeque<UnacknowledgedPush>,
     /// The deadline for lost peers to return, while too few are left for the configured durability.
     lost_peer_deadline: Option<Instant>,
+    /// When the wait for a peer that is catching up ends.
+    newcomer_deadline: Option<Instant>,
     /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
     awaiting_room: BTreeMap<SessionId, AttachmentKey>,
     /// Answers of clients to questions of the application, which may have been asked on this node.
@@ -140,7 +143,8 @@ impl Pushes {
     ) -> Seq {
         self.lost_peer_deadline
             .take_if(|until| Threshold::LostPeerTime.is_crossed_if(*until <= now));
-        let stored = match durability.peers().min(peers.liveness.live().len()) {
+        self.newcomer_deadline = peers.next_late_newcomer(now);
+        let stored = match peers.awaited_copies(durability, now) {
             _ if self.lost_peer_deadline.is_some() => Seq::FIRST,
             0 => journal_end,
             reachable => peers.stored_on(reachable),
@@ -179,7 +183,8 @@ impl Pushes {
 
     /// Returns when to stop waiting for peers that should store pushes.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        self.lost_peer_deadline.filter(|_| self.has_unstored_pushes())
+        earlier(self.lost_peer_deadline, self.newcomer_deadline)
+            .filter(|_| self.has_unstored_pushes())
     }
 
     /// Notes that a client may push again only when its handler has finished a push.

@@ -8,6 +8,8 @@ use std::{
 use super::{
     batching::{Batching, Coalescing},
     copies::RoundTrip,
+    donor::Donor,
+    newcomer::Newcomer,
     snapshot::{IncomingSnapshot, Snapshot},
 };
 use crate::{
@@ -69,6 +71,8 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(in crate::proto) have: Position,
+    /// Set from when the peer joins or returns, until it has caught up with this node's journal.
+    pub(in crate::proto) newcomer: Option<Newcomer>,
     /// True if the peer has announced that it answers queries about claims.
     pub(in crate::proto) answers_queries: bool,
     /// When the peer last confirmed further operations of this node.
@@ -88,8 +92,12 @@ pub(in crate::proto) struct Peer {
     /// The journals that are sent to the peer, each with the next operation to send: this node's
     /// own, and those that the peer has requested.
     pub(in crate::proto) sending: SmallMap<NodeId, Seq>,
+    /// True if the last batch of operations was full, so that the link is still busy with them.
+    pub(in crate::proto) is_backlogged: bool,
     /// The last snapshot offered to the peer.
     pub(in crate::proto) offer: Option<OutgoingSnapshot>,
+    /// Whose snapshot the peer has last reported to be receiving.
+    pub(in crate::proto) donor: Option<Donor>,
     pub(in crate::proto) control: VecDeque<Encoded>,
     /// The unsent parts of that snapshot.
     pub(in crate::proto) snapshot: Option<Snapshot>,
@@ -134,6 +142,15 @@ impl Peer {
     /// Returns whether a timer polls the peer's [`Lane::Progress`] by `time`, so that the lane need not be woken.
     pub(super) fn has_timer_due_by(&self, time: Instant, batching: &Batching) -> bool {
         self.timer(batching).is_some_and(|timer| timer <= time)
+    }
+
+    /// Sends the journal of `origin` from `from` on, unless the link is still busy with that journal.
+    ///
+    /// A busy link delays operations, and loses none. Sending them again would delay the rest, until that looks lost too.
+    pub(super) fn resend(&mut self, origin: NodeId, from: Seq) {
+        if !self.is_backlogged || !self.sending.contains_key(&origin) {
+            self.sending.insert(origin, from);
+        }
     }
 
     /// Forgets `origin`, which is dead: nothing of it is expected any more.

@@ -9,11 +9,11 @@ mod snapshots;
 
 use std::time::{Duration, Instant};
 
-use super::{batching::Batching, copies::Copies, journal::Tails, peer::Peer};
+use super::{batching::Batching, copies::Copies, journal::Tails, newcomer::Newcomer, peer::Peer};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        Lane, Position, PostKey, Replica, SmallMap, SmallSet, TailLimits, TopicKey,
+        Durability, Lane, Position, PostKey, Replica, SmallMap, SmallSet, TailLimits, TopicKey,
         membership::liveness::Liveness, wire::Encoded,
     },
 };
@@ -47,6 +47,8 @@ pub(crate) struct Peers {
     /// For each origin, when a peer was last asked for its operations, and the first one that was missing then.
     last_pulls: SmallMap<NodeId, (Instant, Seq)>,
     snapshots_made: u64,
+    /// The peer whose snapshot this node has last reported to be receiving.
+    named_donor: Option<NodeId>,
     /// See [`Outputs::lanes`](crate::proto::Outputs::lanes).
     lanes_due: SmallSet<(Lane, Option<NodeId>)>,
 }
@@ -65,6 +67,7 @@ impl Peers {
             least_confirmed: None,
             last_pulls: SmallMap::new(),
             snapshots_made: 0,
+            named_donor: None,
             lanes_due: SmallSet::new(),
         }
     }
@@ -87,14 +90,15 @@ impl Peers {
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, Some(node))));
     }
 
-    /// Resets a peer whose link has ended, except for its stored position and its announcements. Returns the forwarded
+    /// Resets a peer whose link has ended, except for its progress and its announcements. Returns the forwarded
     /// posts that the peer has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, answers_queries, needs_all_messages, forwarded_posts, .. } =
+        let Peer { have, newcomer, answers_queries, needs_all_messages, forwarded_posts, .. } =
             std::mem::take(peer);
         peer.answers_queries = answers_queries;
         peer.have = have;
+        peer.newcomer = newcomer;
         peer.needs_all_messages = needs_all_messages;
         forwarded_posts.into_unanswered().collect()
     }
@@ -102,6 +106,13 @@ impl Peers {
     pub(crate) fn handle_live(&mut self, node: NodeId) {
         self.all.get_or_insert_default(node);
         self.liveness.handle_live(node);
+    }
+
+    /// Notes that a live peer has just joined or returned, while this node's journal ends at `journal_end`.
+    pub(crate) fn handle_newcomer(&mut self, node: NodeId, journal_end: Seq, now: Instant) {
+        let peer = self.all.get_or_insert_default(node);
+        let is_behind = peer.have.get(self.own) < journal_end;
+        peer.newcomer = is_behind.then(|| Newcomer::new(journal_end, now));
     }
 
     /// Merges the position that a peer reports as stored. Returns the peer's previous position, or `None` if the report
@@ -128,6 +139,10 @@ impl Peers {
             }
             before = Some(std::mem::replace(&mut peer.have, merged));
             peer.cancel_snapshot(replica);
+            let stored = peer.have.get(self.own);
+            let end = replica.applied().get(self.own);
+            peer.newcomer =
+                peer.newcomer.and_then(|newcomer| newcomer.handle_stored(stored, end, now));
         }
         // Resume sending operations that waited for the peer's snapshot, or for this node's restore.
         let is_batched = |origin| origin == self.own && self.batching.operations_due_at().is_some();
@@ -198,6 +213,21 @@ impl Peers {
         self.liveness
             .live()
             .filter(move |&node| self.get(node).is_some_and(|peer| peer.have.covers(id)))
+    }
+
+    /// Returns how many of the live peers a push with this `durability` waits for.
+    pub(crate) fn awaited_copies(&self, durability: Durability, now: Instant) -> usize {
+        let is_strict = matches!(durability, Durability::Strict(_));
+        let is_awaited = |peer: &&Peer| {
+            is_strict || peer.newcomer.is_none_or(|newcomer| now < newcomer.late_at())
+        };
+        self.live().filter(is_awaited).take(durability.peers()).count()
+    }
+
+    /// Returns the next time after `now` from which pushes do not wait for a newcomer.
+    pub(crate) fn next_late_newcomer(&self, now: Instant) -> Option<Instant> {
+        let times = self.all.values().filter_map(|peer| Some(peer.newcomer?.late_at()));
+        times.filter(|&late_at| late_at > now).min()
     }
 
     /// Returns up to where at least `copies` live peers have stored this node's journal.
@@ -400,9 +430,8 @@ impl Peers {
             let stored = peer.have.get(self.own);
             if peer.stored_at_last_check.replace(stored) == Some(stored)
                 && stored < applied.get(self.own)
-                && let Some(next) = peer.sending.get_mut(&self.own)
             {
-                *next = stored;
+                peer.resend(self.own, stored);
             }
         }
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, None)));

@@ -52,6 +52,11 @@ impl Encoded {
         Head::new(kind::PULL).array(&(origin, from)).end()
     }
 
+    /// Encodes the report that this node is receiving the snapshot of `donor`.
+    pub fn donor(donor: NodeId) -> Self {
+        Head::new(kind::DONOR).array(&(donor,)).end()
+    }
+
     /// Encodes the frame that hands over what this node knew of a session when another one claimed it.
     pub fn released(released: &Released) -> Self {
         let head = Head::new(kind::RELEASED).array(released);

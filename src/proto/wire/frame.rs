@@ -53,6 +53,8 @@ pub enum Frame {
         /// The bytes of that frame.
         frame: Bytes,
     },
+    /// The peer is receiving the snapshot of this node, and needs no other.
+    Donor(NodeId),
     /// A fleeting message, for clients that are connected to this node.
     Fleeting(Fleeting),
     /// The peer is shutting down gracefully.
@@ -171,6 +173,7 @@ impl Frame {
             kind::CLAIM_QUERY => Self::ClaimQuery(header.read()?),
             kind::CLAIM_ANSWER => Self::ClaimAnswer(header.read()?),
             kind::CONFIRM => Self::Confirm,
+            kind::DONOR => Self::Donor(header.read::<(_,)>()?.0),
             kind::NEEDS => Self::Needs { all_messages: header.read::<(_,)>()?.0 },
             kind::AWAITS => {
                 let (topic, is_awaited) = header.read()?;

@@ -11,6 +11,9 @@ use super::{
 /// How often nodes update what they believe of each other.
 const TICK: Micros = 250_000;
 
+/// For how long pushes wait for a peer that has joined or returned, and is still catching up.
+const NEWCOMER_AWAITED_FOR: Micros = 2_000_000;
+
 /// The belief of one node about another.
 #[derive(Debug, Default)]
 pub(super) struct View {
@@ -18,6 +21,8 @@ pub(super) struct View {
     pub(super) live: bool,
     /// Since when it has believed that.
     pub(super) since: Micros,
+    /// True if the other has confirmed its whole journal at any instant since then.
+    pub(super) has_caught_up: bool,
     /// When it will change its belief, unless the situation changes before.
     due: Option<Micros>,
     /// Until when it wrongly suspects that the other is dead.
@@ -56,6 +61,22 @@ impl World {
         view.live && view.since + 1_000_000 < self.now
     }
 
+    /// Notes which peers have confirmed the whole journal of a node.
+    pub(super) fn note_caught_up(&mut self, node: usize) {
+        for other in 0..self.nodes.len() {
+            let lag = self.core(node).view().lag_of(self.nodes[other].id);
+            if let Some(view) = self.views.get_mut(&(node, other)) {
+                view.has_caught_up |= lag.operations == 0;
+            }
+        }
+    }
+
+    /// Returns whether a node has waited long enough for another that has joined or returned, and has never caught up.
+    pub(super) fn is_late_newcomer(&self, node: usize, other: usize) -> bool {
+        let view = &self.views[&(node, other)];
+        !view.has_caught_up && view.since + NEWCOMER_AWAITED_FOR <= self.now
+    }
+
     fn look(&mut self, node: usize, other: usize, in_reach: bool) -> Checked {
         let view = &self.views[&(node, other)];
         let looks_alive = in_reach && self.is_awake(other) && view.suspected_until <= self.now;
@@ -69,6 +90,7 @@ impl World {
             (false, Some(_)) => {
                 let view = self.views.get_mut(&(node, other)).expect("each pair has a view");
                 (view.live, view.since, view.due) = (looks_alive, self.now, None);
+                view.has_caught_up = false;
                 return self.believe(node, other, looks_alive);
             }
         };

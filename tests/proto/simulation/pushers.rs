@@ -226,7 +226,8 @@ impl World {
     }
 
     /// Checks rule S1: an acknowledged push is stored on as many nodes as the acknowledgement says. These
-    /// are as many as the durability setting demands, or all if there are fewer.
+    /// are as many as the durability setting demands, or all if there are fewer. A node that has joined or returned
+    /// counts for two seconds, and then from when it has caught up.
     fn check_stored(
         &mut self,
         node: usize,
@@ -253,6 +254,7 @@ impl World {
                     *other != node
                         && !self.nodes[*other].leaving
                         && self.has_been_live(node, *other)
+                        && !self.is_late_newcomer(node, *other)
                 };
                 1 + wanted.min((0..self.nodes.len()).filter(live).count())
             }

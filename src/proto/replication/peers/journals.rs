@@ -223,7 +223,7 @@ impl Peers {
     /// Notes that a peer asks for the operations of `origin`, from `from` on.
     pub(in crate::proto) fn handle_pull(&mut self, peer: NodeId, origin: NodeId, from: Seq) {
         if let Some(peer_state) = self.all.get_mut(&peer) {
-            peer_state.sending.insert(origin, from);
+            peer_state.resend(origin, from);
             self.lanes_due.insert((Lane::Journal, Some(peer)));
         }
     }
@@ -282,6 +282,7 @@ impl Peers {
             .filter(|&&sent| self.needs_confirmation(peer_state, sent));
         let asked = sent.copied();
         let peer_state = self.all.get_mut(&peer).expect("the peer is linked");
+        peer_state.is_backlogged = bytes >= limit_bytes;
         if let Some(asked) = asked {
             peer_state.asked = asked;
             if !frames.is_empty() {

@@ -4,7 +4,8 @@
 //!
 //! A new node lacks the start of every journal, and one snapshot replaces them all. So only the node with the
 //! lowest id sends one at once: the donor. The new node also requests its missing operations from the donor. The
-//! others follow one by one if that takes too long, because the donor may not reach the new node.
+//! others follow one by one, because the donor may not reach the new node. But no node sends one while the peer
+//! [names another donor](crate::proto::replication::donor).
 //!
 //! A snapshot's `view` covers all operations that its sender knew. A peer's `have` is the position that it has reported
 //! as stored, and its `offer` describes the last snapshot that was queued for it.
@@ -17,6 +18,7 @@ use crate::{
     proto::{
         Backoff, Lane, Position, Replica, Threshold,
         replication::{
+            donor::{ARRIVING_FOR, Donor},
             peer::{OutgoingSnapshot, Peer},
             snapshot::{IncomingSnapshot, Snapshot},
         },
@@ -84,7 +86,7 @@ impl Peers {
 
     /// Queues a snapshot for a peer that lacks an operation, unless one that contains it is under way.
     ///
-    /// Nothing is queued while this node restores a snapshot itself, or while a new peer should get one from another
+    /// Nothing is queued while this node restores a snapshot itself, or while the peer should get one from another
     /// node. An earlier snapshot that the peer has not applied in time counts as `refused`, and is replaced.
     pub(super) fn offer_snapshot(
         &mut self,
@@ -100,6 +102,9 @@ impl Peers {
             return;
         }
         let peer_state = self.all.get_mut(&peer).expect("a snapshot is for a linked peer");
+        if peer_state.donor.is_some_and(|donor| donor.replaces(self.own, now)) {
+            return;
+        }
         let (mut refused, mut made_at) = (0, now);
         if let Some(offer) = peer_state.offer.as_ref().filter(|offer| offer.view.covers(lacked)) {
             let waits = now.saturating_duration_since(offer.since) < offer.timeout();
@@ -143,6 +148,32 @@ impl Peers {
             + Duration::from_secs(topics.bytes() as u64 / RESTORED_BYTES_PER_SECOND);
         let own_delay = timeout * earlier.count() as u32;
         self.all[&peer].linked_at.is_some_and(|since| now < since + own_delay)
+    }
+
+    /// Notes that `peer` is receiving the snapshot of `node`. If that is another node, drops the rest of this node's.
+    pub(in crate::proto) fn handle_donor(&mut self, peer: NodeId, node: NodeId, now: Instant) {
+        let peer_state = self.all.get_or_insert_default(peer);
+        peer_state.donor = Some(Donor { node, named_at: now });
+        if node != self.own && peer_state.snapshot.take().is_some() {
+            peer_state.offer = None;
+        }
+    }
+
+    /// Reports to all linked peers whose snapshot is arriving, if one is.
+    ///
+    /// Of several, it names the most advanced, and then keeps to it. The other senders may already have given up.
+    pub(in crate::proto) fn name_donor(&mut self, now: Instant) {
+        let arriving = self.iter().filter_map(|(node, peer)| {
+            let snapshot = peer.arriving.as_ref()?;
+            let rank = (self.named_donor == Some(node), snapshot.kept_bytes());
+            (now < snapshot.since + ARRIVING_FOR).then_some((rank, node))
+        });
+        self.named_donor = arriving.max().map(|(_, node)| node);
+        if let Some(donor) = self.named_donor {
+            for peer in self.linked() {
+                self.push_control(peer, Encoded::donor(donor));
+            }
+        }
     }
 
     /// Returns how many live peers can store this node's operations soon. A snapshot may take minutes on a narrow link.

@@ -1,0 +1,148 @@
+//! Goal: a node that catches up over a narrow line takes about as long as its data needs, and delays nobody else.
+//!
+//! Method: old nodes have 2 MB, in a journal that a new node can read or only in a snapshot. Everything that goes to the
+//! new node shares one line.
+
+use std::{sync::Arc, time::Duration};
+
+use exosphere::{Level, client::Client};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::site::{self, until_ready};
+use crate::{
+    cluster::{Cluster, until},
+    dice::Dice,
+    isolated,
+    net::NetConditions,
+    now, simulate, simulate_isolated,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MEGABIT: u32 = 125_000;
+const DATA_BYTES: usize = 2_000_000;
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
+
+/// The machine of the new node.
+const NEW: usize = 2;
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Source {
+    Journal,
+    Snapshot,
+}
+
+/// Returns a cluster of `old` nodes, whose new node has just started behind a line of `bytes_per_second`.
+async fn joining(old: usize, source: Source, bytes_per_second: u32, dice: Dice) -> Arc<Cluster> {
+    let cluster = Cluster::new(site::MACHINES, NetConditions::CALM, dice);
+    let writer = if source == Source::Journal { 0 } else { NEW };
+    for machine in (0..old).chain((writer == NEW).then_some(NEW)) {
+        site::start(&cluster, machine, FORGOTTEN_AFTER).await;
+        until_ready(&cluster.node(machine)).await;
+    }
+    for number in 0..1_000 {
+        let topic = cluster.node(writer).topic(&format!("/kept/{}", number % 10)).unwrap();
+        topic.publish("x".repeat(DATA_BYTES / 1_000)).await.unwrap();
+    }
+    if source == Source::Snapshot {
+        cluster.drain(NEW).await;
+        sleep(4 * FORGOTTEN_AFTER).await; // The others forget the writer's journal.
+    }
+    cluster.net.set_downlink(NEW, bytes_per_second);
+    site::start(&cluster, NEW, 100 * FORGOTTEN_AFTER).await;
+    cluster
+}
+
+/// Returns how long the data takes on a line that carries nothing else.
+fn transfer_time(bytes_per_second: u32) -> Duration {
+    SECOND * DATA_BYTES as u32 / bytes_per_second
+}
+
+async fn push(client: &Client) -> Level {
+    let began = now();
+    let acknowledgement = client.push("x").await.unwrap();
+    assert!(began.elapsed() < 3 * SECOND, "a push has waited for {:?}", began.elapsed());
+    acknowledgement.level
+}
+
+#[test]
+fn pushes_wait_for_a_new_node_only_once_it_has_caught_up() {
+    isolated(|| {
+        for source in [Source::Journal, Source::Snapshot] {
+            simulate(1, async |dice| {
+                let cluster = joining(1, source, MEGABIT, dice).await;
+                let client = site::connect(&cluster, 0, CancellationToken::new).await;
+                while site::get(&cluster.node(NEW), "/healthz").await.0 != 200 {
+                    push(&client).await;
+                    sleep(SECOND / 10).await;
+                }
+                sleep(3 * SECOND).await; // In virtual time, for what was pushed meanwhile.
+
+                assert_eq!(push(&client).await, Level::Replicated);
+            });
+        }
+    });
+}
+
+#[test]
+fn one_node_sends_the_snapshot_also_after_an_outage() {
+    simulate_isolated(2, async |dice| {
+        let cluster = joining(2, Source::Snapshot, MEGABIT, dice).await;
+        let carried = || [0, 1].map(|machine| cluster.net.carried(machine, NEW));
+        let has_begun = || carried().iter().sum::<usize>() > DATA_BYTES / 2;
+        until("half of the data has arrived", 60 * SECOND, has_begun).await;
+        let before = carried();
+        cluster.net.split(&[0, 1], &[NEW]);
+        sleep(3 * SECOND).await;
+        cluster.net.heal();
+
+        until_ready(&cluster.node(NEW)).await;
+
+        let after = [0, 1].map(|machine| carried()[machine] - before[machine]);
+        for bytes in [before, after] {
+            assert!(bytes[0].min(bytes[1]) < DATA_BYTES / 10, "both have sent: {bytes:?}");
+        }
+    });
+}
+
+#[test]
+fn another_node_sends_the_snapshot_when_its_sender_dies() {
+    simulate_isolated(3, async |dice| {
+        let cluster = joining(2, Source::Snapshot, MEGABIT, dice).await;
+        let is_sender = |machine| cluster.net.carried(machine, NEW) > DATA_BYTES / 2;
+        until("half of the data has arrived", 60 * SECOND, || is_sender(0) || is_sender(1)).await;
+        cluster.crash(usize::from(is_sender(1)));
+        let began = now();
+
+        until_ready(&cluster.node(NEW)).await;
+
+        assert!(began.elapsed() < transfer_time(MEGABIT) * 3 / 2, "{:?}", began.elapsed());
+    });
+}
+
+async fn catches_up_at_the_pace_of_its_line(source: Source, dice: Dice) {
+    let rate = MEGABIT / 4;
+    let cluster = joining(1, source, rate, dice).await;
+    let began = now();
+
+    until_ready(&cluster.node(NEW)).await;
+
+    assert!(began.elapsed() < transfer_time(rate) * 3 / 2, "{:?}", began.elapsed());
+    sleep(20 * SECOND).await; // In virtual time, for a second copy that may be under way.
+    let carried = cluster.net.carried(0, NEW);
+    assert!(carried < DATA_BYTES * 5 / 4, "{carried} bytes");
+}
+
+#[test]
+fn a_journal_is_sent_once_over_a_line_that_is_full() {
+    simulate_isolated(4, async |dice| {
+        catches_up_at_the_pace_of_its_line(Source::Journal, dice).await;
+    });
+}
+
+#[test]
+fn a_snapshot_is_sent_once_over_a_line_that_is_full() {
+    simulate_isolated(4, async |dice| {
+        catches_up_at_the_pace_of_its_line(Source::Snapshot, dice).await;
+    });
+}
