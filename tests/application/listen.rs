@@ -188,11 +188,29 @@ async fn a_draining_node_answers_health_checks_during_a_download() {
     finish_download(download).await;
 }
 
+/// Starts HAProxy with the shipped settings for clients, before one node. Returns its address once that node is up.
+#[cfg(target_os = "linux")]
+async fn start_haproxy(node: SocketAddr) -> (SocketAddr, tokio::process::Child) {
+    crate::support::require_program("haproxy");
+    let proxy = reserved_addr();
+    let shipped = include_str!("../../examples/notifications/deploy/haproxy.cfg");
+    let for_clients = shipped.find("\ndefaults").unwrap()..shipped.find("server node1").unwrap();
+    let config = shipped[for_clients].replace("bind :8080", &format!("bind {proxy}"));
+    let config = config.replace("@exosphere-nodes", &format!("@nodes-{}", proxy.port()));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, format!("{config}server node1 {node}\n")).unwrap();
+    let mut haproxy = tokio::process::Command::new("haproxy");
+    let haproxy = haproxy.args(["-db", "-f"]).arg(file.path()).kill_on_drop(true).spawn().unwrap();
+    until("haproxy listens", || std::net::TcpStream::connect(proxy).is_ok()).await;
+    let health = async || request(proxy, "GET", "/healthz", &[], b"").await.status;
+    within(TIMEOUT, "the node is up", async { while health().await != 200 {} }).await;
+    (proxy, haproxy)
+}
+
 #[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn haproxy_lets_a_route_finish_in_a_deploy_in_time() {
-    crate::support::require_program("haproxy");
     let node = start(&Place::new("haproxy")).await;
     let leaving = node.clone();
     let slow = async move || {
@@ -200,20 +218,31 @@ async fn haproxy_lets_a_route_finish_in_a_deploy_in_time() {
         tokio::time::sleep(Duration::from_secs(4)).await;
     };
     let addr = serve_routes(&node, Router::new().route("/slow", any(slow)));
-    let proxy = reserved_addr();
-    let shipped = include_str!("../../examples/notifications/deploy/haproxy.cfg");
-    let for_clients = shipped.find("\ndefaults").unwrap()..shipped.find("server node1").unwrap();
-    let config = shipped[for_clients].replace("bind :8080", &format!("bind {proxy}"));
-    let config = config.replace("@exosphere-nodes", &format!("@nodes-{}", proxy.port()));
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&file, format!("{config}server node1 {addr}\n")).unwrap();
-    let mut haproxy = tokio::process::Command::new("haproxy");
-    let _haproxy = haproxy.args(["-db", "-f"]).arg(file.path()).kill_on_drop(true).spawn().unwrap();
-    until("haproxy listens", || std::net::TcpStream::connect(proxy).is_ok()).await;
-    let health = async || request(proxy, "GET", "/healthz", &[], b"").await.status;
-    within(TIMEOUT, "the node is up", async { while health().await != 200 {} }).await;
+    let (proxy, _haproxy) = start_haproxy(addr).await;
 
     assert_eq!(post(proxy, "/slow", b"").await.status, 200);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn haproxy_ends_a_request_whose_client_has_given_up() {
+    let node = start(&Place::new("haproxy-abort")).await;
+    let (begins, mut begun) = tokio::sync::mpsc::unbounded_channel();
+    let endless = async move || {
+        let (_running, ended) = oneshot::channel::<()>();
+        begins.send(ended).unwrap();
+        std::future::pending::<()>().await;
+    };
+    let addr = serve_routes(&node, Router::new().route("/endless", any(endless)));
+    let (proxy, _haproxy) = start_haproxy(addr).await;
+    let mut client = TcpStream::connect(proxy).await.unwrap();
+    client.write_all(b"POST /endless HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    let ended = within(TIMEOUT, "the request begins", begun.recv()).await.unwrap();
+
+    drop(client);
+
+    within(TIMEOUT, "the request ends", ended).await.unwrap_err();
 }
 
 #[cfg(target_os = "linux")]

@@ -145,3 +145,21 @@ impl Database {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_that_has_waited_does_not_blame_the_topic_of_another_call() {
+        let database = Database::new(sqlx::PgPool::connect_lazy("postgres://127.0.0.1").unwrap());
+        for seconds in [0, 3, 6] {
+            let at = clock::now() + Duration::from_secs(seconds);
+            database.connections.health.handle_trouble(Trouble::Topic, Some("/other"), at);
+        }
+
+        let why = database.why_waiting();
+
+        assert!(why.contains("calls wait for a topic") && !why.contains("/other"), "{why}");
+    }
+}

@@ -9,7 +9,10 @@ use exosphere::{
     client,
     sim::{Builder, Cluster},
 };
-use tokio::time::sleep;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, duplex},
+    time::sleep,
+};
 
 use super::*;
 
@@ -196,6 +199,20 @@ fn a_refused_socket_io_client_gets_its_answer_and_no_further_event() {
     }
 }
 
+/// Returns the whole response of node 0 to a POST.
+async fn post_in_memory(cluster: &Cluster, target: &str, body: &str) -> String {
+    let (mut near, far) = duplex(4_096);
+    assert!(cluster.entrance().accept(0, far));
+    let length = body.len();
+    let head = format!("host: localhost\r\nconnection: close\r\ncontent-length: {length}");
+    near.write_all(format!("POST {target} HTTP/1.1\r\n{head}\r\n\r\n{body}").as_bytes())
+        .await
+        .unwrap();
+    let mut response = String::new();
+    near.read_to_string(&mut response).await.unwrap();
+    response
+}
+
 #[test]
 fn a_query_is_not_answered_if_its_user_is_removed_while_it_runs() {
     async fn slow() -> Result<u32> {
@@ -218,30 +235,59 @@ fn a_query_is_not_answered_if_its_user_is_removed_while_it_runs() {
                 .await
                 .unwrap();
         };
+        let posting = post_in_memory(&cluster, "/room/1?user=bob", r#"["slow"]"#);
 
-        let (answer, ()) = tokio::join!(room.query::<u32>("slow", ()), removing);
+        let (answer, posted, ()) = tokio::join!(room.query::<u32>("slow", ()), posting, removing);
 
         assert_eq!(answer.unwrap_err().code(), Some("members_only"));
+        assert!(posted.starts_with("HTTP/1.1 503"), "{posted}");
     });
 }
 
-#[test]
-fn a_node_that_thaws_takes_no_call_from_a_user_who_has_signed_out_meanwhile() {
-    type Logins = Arc<Mutex<(bool, Vec<String>)>>;
+/// Whether the only user may sign in, and the notes that the handler has begun.
+type Logins = Arc<Mutex<(bool, Vec<String>)>>;
+
+/// Returns nodes whose handler `note` takes `handler_time`.
+fn site_with_logins(handler_time: Duration) -> (Cluster, Logins) {
     async fn sign_in(State(logins): State<Logins>) -> Result<Principal> {
         sleep(SECOND / 10).await;
         let is_valid = logins.lock().unwrap().0;
         if is_valid { Ok(Principal::new("bob")?) } else { refuse("unauthorized", "Sign in.") }
     }
-    async fn note(State(logins): State<Logins>, Data(text): Data<String>) -> Result {
+    let note = move |State(logins): State<Logins>, Data(text): Data<String>| async move {
         logins.lock().unwrap().1.push(text);
+        sleep(handler_time).await;
         Ok(())
-    }
+    };
+    let logins = Arc::new(Mutex::new((true, Vec::new())));
+    let app = App::with_state(Arc::clone(&logins)).sign_in(sign_in);
+    let app = app.channel("/room", Channel::new(signed_in).on("note", note));
+    (Cluster::builder(1).mount(app).start().unwrap(), logins)
+}
+
+#[test]
+fn the_waiting_ephemeral_calls_of_a_user_do_not_outlast_a_sign_out() {
+    let (cluster, logins) = site_with_logins(SECOND);
+    cluster.run(async {
+        let bob = cluster.connect(0, "/live").await.unwrap();
+        let room = bob.subscribe("/room").await.unwrap();
+        for text in ["a", "b", "c", "d", "e"] {
+            room.call_ephemeral("note", text).unwrap();
+            sleep(SECOND * 3 / 10).await; // Otherwise the client would send only the last.
+        }
+
+        logins.lock().unwrap().0 = false;
+        cluster.handle(1).user("bob").recheck().await.unwrap();
+
+        sleep(10 * SECOND).await;
+    });
+    assert_eq!(logins.lock().unwrap().1, ["a", "b"]);
+}
+
+#[test]
+fn a_node_that_thaws_takes_no_call_from_a_user_who_has_signed_out_meanwhile() {
     for frozen_for in [SECOND / 2, 3 * SECOND] {
-        let logins = Arc::new(Mutex::new((true, Vec::new())));
-        let app = App::with_state(Arc::clone(&logins)).sign_in(sign_in);
-        let app = app.channel("/room", Channel::new(signed_in).on("note", note));
-        let cluster = Cluster::builder(1).mount(app).start().unwrap();
+        let (cluster, logins) = site_with_logins(Duration::ZERO);
         cluster.run(async {
             let bob = cluster.connect(0, "/live").await.unwrap();
             let room = bob.subscribe("/room").await.unwrap();

@@ -26,6 +26,8 @@ export class Browser {
   hasBroadcasts = false;
   /** False for an insecure origin. */
   hasLocks = true;
+  /** How far the wall clock is ahead. */
+  calendarShiftMs = 0;
   #channels = new Set();
   #world;
 
@@ -65,6 +67,7 @@ export class Browser {
     const { locks, releaseLocks, leave, ...stores } = this.storage.connect(later, (key) => fire("storage", { key }), () => isGone);
     const element = { nodeType: 1, tagName: "MAIN", addEventListener() {}, removeEventListener() {}, ownerDocument: null };
     element.ownerDocument = { ...element, nodeType: 9, defaultView: { document: {}, HTMLIFrameElement: class {} } };
+    const calendarShift = () => this.calendarShiftMs;
     const globals = {
       ...network,
       BroadcastChannel: this.hasBroadcasts ? this.#channelClass(later) : undefined,
@@ -83,7 +86,7 @@ export class Browser {
       },
       clearInterval: (interval) => clock.cancel(interval),
       performance: { now: () => clock.now },
-      Date: class extends Date { static now = () => clock.now; },
+      Date: class extends Date { static now = () => clock.now + calendarShift(); },
       Math: Object.create(Math, { random: { value: () => dice.roll() } }),
       crypto: { getRandomValues: (bytes) => bytes.map(() => dice.below(256)) },
       ...stores,

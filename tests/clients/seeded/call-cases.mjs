@@ -8,6 +8,17 @@ const ROOM = "/project/a";
 const MEMBERS_ONLY = ["Refusal", "members only", "members_only", { owner: "eve" }, false];
 
 export const CALL_CASES = {
+  async "a call's deadline does not follow a wall clock that is set forward"({ open, clock, cluster, browser }) {
+    cluster.isApp = true;
+    const room = (await open()).client.subscribe("/project/a");
+    await clock.pass(1000);
+    browser.calendarShiftMs = 3_600_000;
+    room.call("ping", null, { timeout: 2000 });
+    await clock.pass(1000);
+    const [{ until, at }] = cluster.begun;
+    assert.ok(until - cluster.epoch - at <= 2000, `it may begin for ${until - cluster.epoch - at} ms`);
+  },
+
   async "a call resolves with its answer or rejects with its refusal, with or without json"(world) {
     for (const json of [false, true]) {
       const { client, errors } = await openApp(world, { json });

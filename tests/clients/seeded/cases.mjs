@@ -16,6 +16,7 @@ import { HOOK_CASES } from "./hook-cases.mjs";
 import { Line } from "./line.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
 import { LISTENER_CASES } from "./listener-cases.mjs";
+import { MAP_CASES } from "./map-cases.mjs";
 import { SAVING } from "./saving-cases.mjs";
 import { SENDING_CASES } from "./sending-cases.mjs";
 import { STALL_CASES } from "./stall-cases.mjs";
@@ -30,6 +31,7 @@ const CASES = {
   ...HOOK_CASES,
   ...LIST_CASES,
   ...STATE_CASES,
+  ...MAP_CASES,
   ...CALL_CASES,
   ...STALL_CASES,
   ...DISPLAY_CASES,

@@ -265,6 +265,7 @@ export class Cluster {
     }
     if (query.has("X-Exosphere-Query")) {
       if (session === undefined) return answer(410, "unknown session");
+      if (this.banned.has(`${who.user} ${query.get("X-Exosphere-Channel")}`)) return answer(403, "members only", BANNED);
       const turn = this.queryStatuses.shift();
       if (turn === 503) return answer(503, "this node has no database", UNAVAILABLE);
       if (turn === "frozen") return () => {};

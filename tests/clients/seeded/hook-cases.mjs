@@ -40,6 +40,18 @@ export const HOOK_CASES = {
     assert.deepEqual(await type("milk", 5000), ["bob: milk", false, undefined]);
   },
 
+  async "a query's hook drops its answer when its user loses the channel"(world) {
+    const { clock, cluster } = world;
+    cluster.isApp = true;
+    let shown;
+    await world.mount(({ useChannel, useQuery }) => (shown = useQuery(useChannel(ROOM), "search", "m"))).render({});
+    assert.equal(shown.answer, "ana: m");
+    cluster.banned.add(`ana ${ROOM}`);
+    cluster.removePerson("ana", ROOM);
+    await clock.pass(3000);
+    assert.deepEqual([shown.answer, shown.error?.message], [undefined, "members only"]);
+  },
+
   async "a query goes on to the next node at once, if one is unavailable"(world) {
     const { clock, cluster } = world;
     cluster.isApp = true;

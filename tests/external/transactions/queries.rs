@@ -1,6 +1,6 @@
 //! Queries that take `Tx`.
 
-use exosphere::{live::*, postgres::Tx};
+use exosphere::{Role, live::*, postgres::Tx};
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -75,4 +75,25 @@ async fn slow_queries_block_nobody_and_end_in_the_database_when_they_are_aborted
 
     until_true(&site.server, &format!("count(*) = 0 {SLEEPERS}")).await;
     assert_eq!(searching.query("count", ()).await, Ok(2));
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_wait_of_a_query_for_its_turn_is_not_reported_as_its_own_time() {
+    let site = Site::new().await;
+    let nap = async |mut tx: Tx| {
+        sqlx::query("SELECT pg_sleep(1)").execute(&mut *tx).await?;
+        Ok(())
+    };
+    let node = site.wire(4, list().query("nap", nap)).await;
+    let ana = connect(&node.tower, "ana").await;
+    let list = ana.subscribe("/list/1").await.unwrap();
+
+    // With so small a pool, they run one after the other.
+    join_all((0..3).map(|_| list.query::<()>("nap", ()))).await;
+
+    let metrics = node.tower.ask(Some(Role::Admin), "GET", "/metrics", None).await.body;
+    let is_wait = |line: &&str| line.starts_with("exosphere_call_wait_seconds_total");
+    let line = metrics.lines().filter(is_wait).find(|line| line.contains("nap")).unwrap();
+    assert!(line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() >= 1.0, "{line}");
 }
