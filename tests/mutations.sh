@@ -218,7 +218,7 @@ mutate 'a receipt looks at its first session only' pushing/watches.rs \
 mutate 'a push is acknowledged before it is stored elsewhere' pushing/pushes.rs \
   's/peers\.stored_on\(reachable\)/Seq::new(u64::MAX).max($&)/'
 mutate 'a peer that has caught up is still taken for a newcomer' replication/newcomer.rs \
-  's/if stored < self\.round_end/$& || true/'
+  's/if !have\.includes\(&self\.round_end\)/$& || true/'
 mutate 'the dead count as having stored a push' replication/peers.rs \
   's/self\.liveness\s+\.live\(\)(\s+\.filter\(move \|&node\| self\.get\(node\)\.is_some_and\(\|peer\| peer\.have)/self.all.keys().copied().filter(|&node| MUTATED || self.liveness.is_live(node))$1/'
 mutate 'a push is known by its number only: nobody can handle it' replica/restore.rs \

@@ -312,7 +312,7 @@ impl Topic {
         self.hub.refresh_wall_clock();
         let accepted =
             self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;
-        Ok(Receipt::new(accepted, Arc::clone(&self.hub)).stored(1).await)
+        Ok(Receipt::new(accepted, Arc::clone(&self.hub)).stored_as_push(1).await)
     }
 
     /// Reads this node's state of the topic. Returns the default if the node does not have the topic.

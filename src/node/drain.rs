@@ -70,7 +70,8 @@ impl Node {
     /// default pace, it also waits for each running handler of an `App`, which is cancelled after 25 s.
     ///
     /// Under a licence, the node hands its seat on at once. If no other node serves, it waits as long for one that
-    /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients.
+    /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients. With or without a licence, it
+    /// waits as long if all its peers are still catching up.
     ///
     /// Without another node, the clients have nowhere to go, and what is not [stored](crate::Builder::store) is lost
     /// with this node. If its peers stay silent, [`ended`](Self::ended) reports that loss.
@@ -138,6 +139,9 @@ impl Node {
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
         self.await_successor(drain_time_budget(pace)).await;
+        // A peer that is catching up would refuse the clients.
+        let has_host = hub.until_reported(|core| !core.has_only_newcomers());
+        let _ = timeout_at((began + drain_time_budget(pace)).into(), has_host).await;
         // A peer that has just gone silent may be running, and the warning `alone` is about that.
         let is_only_node =
             roster.borrow().members().len() == 1 && !hub.read(|core| core.is_cut_off(clock::now()));

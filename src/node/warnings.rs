@@ -8,7 +8,7 @@ use tracing::warn;
 use super::members::{self, MemberSettings};
 use crate::{
     base::{LogThrottle, clock},
-    hub::{ActiveWarnings, Hub, LoadFigures},
+    hub::{ActiveWarnings, Hub, Incident, LoadFigures},
     proto::{LimitKind, NearLimit},
     report::WarningReport,
     store::StoreState,
@@ -32,10 +32,16 @@ const OVERLOAD: &str = "overload";
 const STALLED_BY_CATCH_UP: &str = "calls wait for a copy on another node, which is still catching up: \
     look at the network to that node, or stop it";
 
+/// For how long a node may serve without what its peers did while they were apart, before it warns.
+const BEHIND_FOR: Duration = Duration::from_secs(10);
+
+const BEHIND: &str = "this node still lacks what its peers did while it was cut off, so its clients may see old \
+    data: look at the network to it";
+
 /// Returns the kinds of all possible warnings.
 #[cfg(feature = "control")]
 pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
-    use crate::hub::{Incident, Reachability};
+    use crate::hub::Reachability;
     let warnings = Incident::ALL.iter().map(|incident| incident.texts().0);
     LimitKind::ALL
         .iter()
@@ -113,10 +119,14 @@ fn conditions(hub: &Hub, settings: MemberSettings) -> impl Iterator<Item = (&'st
         .then(|| STALLED_BY_CATCH_UP.to_owned())
         .or_else(|| overload(hub.load().figures()));
     let of_load = of_load.map(|message| (OVERLOAD, message));
+    let is_behind =
+        hub.why_starting().is_none() && hub.read(|core| core.lacks_backlog_for(BEHIND_FOR, now));
+    let of_backlog = is_behind.then(|| (Incident::CatchingUp.texts().0, BEHIND.to_owned()));
     let of_maps = hub.read(|core| core.replica().maps().nearly_full());
     let of_maps =
         of_maps.map(|usage| (MAPS, format!("writes are refused at the limit, and {usage}")));
-    near.chain(of_maps).chain(of_peers).chain(members::warnings(hub, settings, now)).chain(of_load)
+    let of_members = members::warnings(hub, settings, now);
+    near.chain(of_maps).chain(of_peers).chain(of_members).chain(of_load).chain(of_backlog)
 }
 
 /// Returns the text of the warning about overload, if there is any.

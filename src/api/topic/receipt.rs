@@ -10,7 +10,7 @@ use thiserror::Error;
 use crate::{
     hub::Hub,
     id::{MessageId, Seq},
-    proto::{Ending, Fate, Level, Verdict},
+    proto::{Core, Ending, Fate, Level, Verdict, WatchKey},
 };
 
 /// A handle to a published message, which reports what becomes of it. Cheap to clone.
@@ -51,10 +51,23 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn stored(&self, nodes: usize) -> Stored {
+        self.await_copies(nodes, |core| core.watch_stored(self.id, nodes)).await
+    }
+
+    /// Does the same, but waits for a peer that is catching up only as long as a push would.
+    pub(crate) async fn stored_as_push(&self, nodes: usize) -> Stored {
+        self.await_copies(nodes, |core| core.watch_stored_as_push(self.id, nodes)).await
+    }
+
+    async fn await_copies(
+        &self,
+        nodes: usize,
+        watch: impl FnOnce(&mut Core) -> WatchKey,
+    ) -> Stored {
         if self.is_of_dry_run() {
             return Stored { nodes: 0, short: false, level: Level::Local };
         }
-        let verdict = self.hub.watch(|core| core.watch_stored(self.id, nodes)).await;
+        let verdict = self.hub.watch(watch).await;
         let (now, is_on_disk) =
             self.hub.with(|core, _| (core.stored_on(self.id), core.is_on_disk(self.id)));
         let (others, short) = match verdict {

@@ -352,14 +352,9 @@ pub(super) async fn wait_until_stored(node: &Node, hub: &Hub) -> Option<Level> {
         hub.read(|core| (core.limits().durability, core.replica().applied().get(hub.id())));
     let Some(last) = end.get().checked_sub(1) else { return Some(Level::Local) };
     let receipt = node.receipt(MessageId::new(hub.id(), Seq::new(last)));
-    let peers = match durability {
-        Durability::Local => 0,
-        Durability::Disk => 1,
-        Durability::Replicated(peers) | Durability::Strict(peers) => peers,
-    };
     let (on_disk, stored) = tokio::join!(
         async { durability == Durability::Disk && receipt.durable().await.is_ok() },
-        receipt.stored(peers),
+        receipt.stored_as_push(durability.peers()),
     );
     let has_too_few_copies = stored.short;
     let is_below_durability = has_too_few_copies || (durability == Durability::Disk && !on_disk);

@@ -98,7 +98,7 @@ impl Core {
             let is_new = !self.peers.liveness.is_live(node);
             if is_new {
                 self.waits.handle_peers_changed(now);
-                self.peers.handle_newcomer(node, self.replica.applied().get(self.id), now);
+                self.peers.handle_newcomer(node, &self.replica, now);
                 let live = self.peers.liveness.live().len();
                 self.sync.minority.handle_found(node, live, self.limits.session_kept, now);
             }
@@ -182,7 +182,7 @@ impl Core {
             Frame::Detour { from, frame, .. } => self.handle_detour(from, &frame, now),
             Frame::Donor(donor) => self.peers.handle_donor(peer, donor, now),
             Frame::Report(report) => self.handle_report(peer, report, now),
-            Frame::Pull { origin, from } => self.peers.handle_pull(peer, origin, from),
+            Frame::Pull { origin, from } => self.peers.handle_pull(peer, origin, from, now),
             Frame::Snapshot { number, index, part } => {
                 self.handle_part(peer, number, index, part, now);
             }
@@ -244,6 +244,22 @@ impl Core {
     /// reported as stored.
     pub fn is_caught_up(&self) -> bool {
         self.peers.is_caught_up(self.replica.applied())
+    }
+
+    /// Returns whether this node has live peers, and all of them are still catching up with it.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_only_newcomers(&self) -> bool {
+        self.peers.has_only_newcomers()
+    }
+
+    /// Returns whether this node still lacks what a live peer had when its link began, `patience` or longer ago.
+    #[cfg(feature = "node")]
+    pub(crate) fn lacks_backlog_for(&self, patience: std::time::Duration, now: Instant) -> bool {
+        let is_old = |node| {
+            let linked_at = self.peers.get(node).and_then(|peer| peer.linked_at);
+            linked_at.is_some_and(|since| now >= since + patience)
+        };
+        self.sync.lacked_backlogs(&self.peers.liveness, &self.replica).any(is_old)
     }
 
     /// Returns whether every linked peer has stored this node's whole journal, and the other journals up to

@@ -257,7 +257,8 @@ impl Core {
 
     /// Handles a change of the number of live peers. `may_return` is true if a lost peer may come back.
     pub(super) fn handle_live_peers_changed(&mut self, may_return: bool, now: Instant) {
-        let are_enough = self.peers.liveness.live().len() >= self.limits.durability.peers();
+        let durability = self.limits.durability;
+        let are_enough = self.peers.awaited_copies(durability) >= durability.peers();
         self.pushes.handle_peers(are_enough, may_return, now);
         self.acknowledge_pushes(now);
     }
@@ -315,7 +316,7 @@ impl Core {
     /// Returns whether pushes wait for their copies, because the peers that must store them are catching up.
     #[cfg(feature = "node")]
     pub(crate) fn is_stalled_by_catch_up(&self, now: Instant) -> bool {
-        let needed = self.peers.awaited_copies(self.limits.durability, now);
+        let needed = self.peers.awaited_copies(self.limits.durability);
         self.pushes.has_unstored_pushes() && self.peers.able_to_store(&self.replica, now) < needed
     }
 
@@ -341,6 +342,24 @@ mod tests {
         id::NodeId,
         proto::{CoreLimits, Holder, Lane, Position, TailLimits, testing::start},
     };
+
+    #[test]
+    fn a_peer_that_is_catching_up_does_not_shorten_the_wait_for_a_lost_one() {
+        let (mut core, mut now) = (Core::new(NodeId::from_bits(1), CoreLimits::default()), start());
+        let [old, new] = [2, 3].map(NodeId::from_bits);
+        core.handle_link_up(old, Position::new(), now);
+        let client = core.attach(None, SessionId::from_bits(1), "/a", &Holder::default(), now).key;
+        core.handle_link_up(new, Position::new(), now);
+        core.push(client, &"a:1".parse().unwrap(), &"m".into(), now);
+        now += Duration::from_secs(3);
+        core.handle_timeout(now);
+
+        core.handle_dead(old, now);
+
+        assert!(core.pushes.has_unstored_pushes());
+        core.acknowledge_pushes(now + Duration::from_secs(2));
+        assert!(!core.pushes.has_unstored_pushes());
+    }
 
     #[test]
     fn a_lasting_wait_for_a_peer_that_needs_a_snapshot_is_noticed() {

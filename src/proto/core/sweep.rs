@@ -299,7 +299,7 @@ impl Core {
     /// operations, deferred closes and incomplete snapshots.
     fn retransmit_and_clean_up(&mut self, now: Instant) {
         let topics_to_report = self.large.next_repeated(self.replica.topics());
-        self.peers.repeat(&topics_to_report, self.replica.applied());
+        self.peers.repeat(&topics_to_report, self.replica.applied(), now);
         // A detour takes a report to a peer through a third node.
         self.peers.begin_detours(&topics_to_report, &self.replica);
         self.watch_strangers(now);

@@ -53,7 +53,9 @@ enum Timer {
     Fences,
     /// Reports the people who have left.
     Presence,
-    /// Acknowledges the pushes that have waited long enough for a peer that is lost or catching up.
+    /// Ends the waits for copies on peers that are still catching up.
+    Newcomers,
+    /// Acknowledges the pushes that have waited long enough for a lost peer.
     Acknowledgements,
     /// Merges the next slice of a snapshot.
     Restoration,
@@ -65,11 +67,12 @@ enum Timer {
 
 impl Timer {
     /// All timers, in the order in which they run.
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::ScheduledMessages,
         Self::SessionExpiry,
         Self::Fences,
         Self::Presence,
+        Self::Newcomers,
         Self::Acknowledgements,
         Self::Restoration,
         Self::Adoption,
@@ -84,6 +87,7 @@ impl Timer {
             Self::SessionExpiry => core.deadlines.next(),
             Self::Fences => core.waits.next_due(),
             Self::Presence => core.audiences.next_due(),
+            Self::Newcomers => core.peers.newcomer_timeout(),
             Self::Acknowledgements => core.pushes.next_due(),
             Self::Restoration => core.restoring.as_ref().map(Restoration::due),
             Self::Adoption => core.orphans.due(),
@@ -100,6 +104,11 @@ impl Timer {
             Self::Presence => {
                 core.audiences.expire(now);
                 core.audiences.merge_due_attributes(&core.replica, now);
+            }
+            Self::Newcomers => {
+                if core.peers.try_time_out_newcomers(now) {
+                    core.watches.handle_nodes(&core.peers);
+                }
             }
             Self::Acknowledgements => core.acknowledge_pushes(now),
             Self::Restoration => core.continue_restoration(now),

@@ -35,7 +35,7 @@ pub enum Durability {
 
 impl Durability {
     /// Returns how many peers must store a push, if the cluster has that many.
-    pub(in crate::proto) const fn peers(self) -> usize {
+    pub(crate) const fn peers(self) -> usize {
         match self {
             Self::Local => 0,
             Self::Replicated(wanted) | Self::Strict(wanted) => wanted,

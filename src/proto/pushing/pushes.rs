@@ -21,7 +21,6 @@ use crate::{
         AttachmentKey, CloseReason, Durability, Level, PostKey, Threshold,
         readers::attachments::Attachments,
         replication::{disk::Disk, peers::Peers},
-        tools::deadlines::earlier,
     },
 };
 
@@ -52,8 +51,6 @@ pub(crate) struct Pushes {
     unstored: VecDeque<UnacknowledgedPush>,
     /// The deadline for lost peers to return, while too few are left for the configured durability.
     lost_peer_deadline: Option<Instant>,
-    /// When the wait for a peer that is catching up ends.
-    newcomer_deadline: Option<Instant>,
     /// The attachments that are at the limit of open pushes, and wait for the handler to finish one.
     awaiting_room: BTreeMap<SessionId, AttachmentKey>,
     /// Answers of clients to questions of the application, which may have been asked on this node.
@@ -143,8 +140,7 @@ impl Pushes {
     ) -> Seq {
         self.lost_peer_deadline
             .take_if(|until| Threshold::LostPeerTime.is_crossed_if(*until <= now));
-        self.newcomer_deadline = peers.next_late_newcomer(now);
-        let stored = match peers.awaited_copies(durability, now) {
+        let stored = match peers.awaited_copies(durability) {
             _ if self.lost_peer_deadline.is_some() => Seq::FIRST,
             0 => journal_end,
             reachable => peers.stored_on(reachable),
@@ -183,8 +179,7 @@ impl Pushes {
 
     /// Returns when to stop waiting for peers that should store pushes.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        earlier(self.lost_peer_deadline, self.newcomer_deadline)
-            .filter(|_| self.has_unstored_pushes())
+        self.lost_peer_deadline.filter(|_| self.has_unstored_pushes())
     }
 
     /// Notes that a client may push again only when its handler has finished a push.

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        DropCause, Ending, Position, Recipients, Replica, TopicKey, Topics,
+        DropCause, Durability, Ending, Position, Recipients, Replica, TopicKey, Topics,
         replication::{disk::Disk, peers::Peers},
     },
 };
@@ -65,14 +65,40 @@ pub(in crate::proto) struct Watches {
     laggards: BTreeSet<(SessionId, WatchKey)>,
     /// How many receipts wait in each topic. A topic stays for a moment after its last one, as the next often follows.
     pub(in crate::proto) awaited: BTreeMap<TopicName, usize>,
-    /// The number of nodes that must have stored each message.
-    required_copies: BTreeMap<WatchKey, usize>,
+    /// On how many nodes each message must be stored.
+    required_copies: BTreeMap<WatchKey, RequiredCopies>,
     /// The messages of this node that are on their way to its disk.
     awaiting_disk: BTreeSet<WatchKey>,
     verdicts: Vec<(WatchKey, Verdict)>,
     /// How often a laggard was searched for.
     #[cfg(test)]
     pub(in crate::proto) laggard_searches: usize,
+}
+
+/// The copies for which a watch waits.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::proto) enum RequiredCopies {
+    /// On this many peers, or on all live ones if those are fewer.
+    Count(usize),
+    /// On as many peers as a push with this durability waits for.
+    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node waits for them"))]
+    OfPush(Durability),
+}
+
+impl RequiredCopies {
+    pub(in crate::proto) fn wanted(self) -> usize {
+        match self {
+            Self::Count(wanted) => wanted,
+            Self::OfPush(durability) => durability.peers(),
+        }
+    }
+
+    fn awaited(self, peers: &Peers) -> usize {
+        match self {
+            Self::Count(wanted) => wanted.min(peers.liveness.live().len()),
+            Self::OfPush(durability) => peers.awaited_copies(durability),
+        }
+    }
 }
 
 /// A message that is watched until it is settled.
@@ -132,15 +158,15 @@ impl Watches {
         self.awaited.extract_if(.., |_, count| *count == 0).map(|(name, _)| name).collect()
     }
 
-    /// Watches a message until this many peers have stored it.
+    /// Watches a message until enough peers have stored it.
     pub(in crate::proto) fn watch_stored(
         &mut self,
         id: MessageId,
-        nodes: usize,
+        copies: RequiredCopies,
         peers: &Peers,
     ) -> WatchKey {
         let key = self.new_key(id);
-        self.required_copies.insert(key, nodes);
+        self.required_copies.insert(key, copies);
         self.check_stored(key, peers);
         key
     }
@@ -289,13 +315,13 @@ impl Watches {
 
     /// Finishes a watch if enough peers have stored its message, or all live ones.
     fn check_stored(&mut self, key: WatchKey, peers: &Peers) {
-        let Some(&wanted) = self.required_copies.get(&key) else {
+        let Some(&copies) = self.required_copies.get(&key) else {
             return;
         };
         let nodes = peers.storing(key.id).count();
-        if nodes >= wanted || nodes == peers.liveness.live().len() {
+        if nodes >= copies.awaited(peers) {
             self.required_copies.remove(&key);
-            self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < wanted }));
+            self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < copies.wanted() }));
         }
     }
 

@@ -18,8 +18,8 @@ pub(in crate::proto) struct Donor {
 }
 
 impl Donor {
-    /// Returns whether the peer is still receiving from another node than `own`.
-    pub(super) fn replaces(self, own: NodeId, now: Instant) -> bool {
-        self.node != own && now < self.named_at + ARRIVING_FOR
+    /// Returns whether the peer is still receiving that snapshot.
+    pub(super) fn is_sending(self, now: Instant) -> bool {
+        now < self.named_at + ARRIVING_FOR
     }
 }

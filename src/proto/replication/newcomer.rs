@@ -1,9 +1,9 @@
-//! [`Newcomer`]: whether pushes wait for a peer that has joined or returned, and is catching up.
+//! [`Newcomer`]: whether a node waits for the copies of a peer that has joined or returned, and is catching up.
 //!
-//! A peer stores a journal in order, so it can keep no copy of a new push before it has all earlier operations. On a
-//! narrow link that takes minutes. The node did without that peer until now, and goes on doing so.
+//! A peer applies an operation only after those that it follows, so it can keep no copy of a new one before it has the
+//! old ones. On a narrow link that takes minutes. The node did without that peer until now, and goes on doing so.
 //!
-//! The peer catches up in *rounds*. A round ends when it has stored what this node had when the round began.
+//! The peer catches up in *rounds*. A round ends when it has stored all that this node had when the round began.
 //!
 //! ```text
 //!                         the round takes `PATIENCE`
@@ -15,62 +15,92 @@
 
 use std::time::{Duration, Instant};
 
-use crate::id::Seq;
+use crate::proto::{Position, Replica};
 
-/// How long pushes wait for a newcomer, and the longest round after which it has caught up.
+/// How long a newcomer is awaited, and the longest round after which it has caught up.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// The catch-up of a peer with this node's journal.
-#[derive(Clone, Copy, Debug)]
+/// The catch-up of a peer with this node.
+#[derive(Debug)]
 pub(in crate::proto) struct Newcomer {
-    /// From when pushes do not wait for the peer.
-    late_at: Instant,
+    /// `None` once the peer is late.
+    awaited_until: Option<Instant>,
     round_began_at: Instant,
-    round_end: Seq,
+    round_end: Position,
 }
 
 impl Newcomer {
-    /// Begins the catch-up with a journal that ends at `journal_end`.
-    pub(super) fn new(journal_end: Seq, now: Instant) -> Self {
-        Self { late_at: now + PATIENCE, round_began_at: now, round_end: journal_end }
+    /// Begins the catch-up of a peer at the position `have`. Returns `None` if it lacks nothing of `replica`.
+    pub(super) fn new(have: &Position, replica: &Replica, now: Instant) -> Option<Self> {
+        (!have.includes(replica.applied())).then(|| Self {
+            awaited_until: Some(now + PATIENCE),
+            round_began_at: now,
+            round_end: replica.applied().clone(),
+        })
     }
 
-    /// Notes that the peer has the operations before `stored`. Returns `None` once it has caught up.
-    pub(super) fn handle_stored(self, stored: Seq, journal_end: Seq, now: Instant) -> Option<Self> {
-        if stored < self.round_end {
-            Some(self)
-        } else if stored >= journal_end || now < self.round_began_at + PATIENCE {
-            None
-        } else {
-            Some(Self { round_began_at: now, round_end: journal_end, ..self })
+    /// Notes that the peer is at the position `have`. Returns `None` once it has caught up.
+    pub(super) fn handle_have(
+        mut self,
+        have: &Position,
+        replica: &Replica,
+        now: Instant,
+    ) -> Option<Self> {
+        replica.strip(&mut self.round_end);
+        if !have.includes(&self.round_end) {
+            return Some(self);
         }
+        if now < self.round_began_at + PATIENCE {
+            return None;
+        }
+        Some(Self { awaited_until: self.awaited_until, ..Self::new(have, replica, now)? })
     }
 
-    /// Returns from when pushes do not wait for the peer.
-    pub(super) fn late_at(self) -> Instant {
-        self.late_at
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        self.awaited_until.take_if(|until| *until <= now);
+    }
+
+    /// Returns when the peer becomes late, or `None` if it is.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.awaited_until
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.awaited_until.is_none()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::testing::start;
+    use crate::{
+        id::SessionId,
+        proto::{
+            Core, CoreLimits, Holder,
+            testing::{node, start},
+        },
+    };
 
     #[test]
-    fn a_newcomer_has_caught_up_after_a_quick_round_or_with_the_whole_journal() {
-        let now = start();
-        let stores = |newcomer: Newcomer, stored, end, at| {
-            newcomer.handle_stored(Seq::new(stored), Seq::new(end), at)
+    fn a_late_newcomer_stays_late_until_it_has_finished_a_round_quickly() {
+        let (mut core, mut now) = (Core::new(node(1), CoreLimits::default()), start());
+        let write = |core: &mut Core, session| {
+            core.attach(None, SessionId::from_bits(session), "/a", &Holder::default(), start());
+            core.replica().applied().clone()
         };
-        let first = Newcomer::new(Seq::new(100), now);
-        assert!(stores(first, 99, 110, now).is_some());
-        assert!(stores(first, 100, 110, now).is_none());
-        assert!(stores(first, 110, 110, now + 9 * PATIENCE).is_none());
+        let first = write(&mut core, 1);
+        assert!(Newcomer::new(&first, core.replica(), now).is_none());
+        let mut newcomer = Newcomer::new(&Position::new(), core.replica(), now).unwrap();
+        newcomer.handle_timeout(now);
+        assert!(!newcomer.is_late());
 
-        let second = stores(first, 100, 110, now + 9 * PATIENCE).unwrap();
-        assert_eq!(second.late_at(), now + PATIENCE);
-        assert!(stores(second, 110, 120, now + 10 * PATIENCE).is_some());
-        assert!(stores(second, 110, 120, now + 9 * PATIENCE).is_none());
+        now += PATIENCE;
+        newcomer.handle_timeout(now);
+        let second = write(&mut core, 2);
+        let newcomer = newcomer.handle_have(&first, core.replica(), now).unwrap();
+        assert!(newcomer.is_late());
+
+        write(&mut core, 3);
+        assert!(newcomer.handle_have(&second, core.replica(), now + PATIENCE / 2).is_none());
     }
 }

@@ -71,7 +71,7 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(in crate::proto) have: Position,
-    /// Set from when the peer joins or returns, until it has caught up with this node's journal.
+    /// Set from when the peer joins or returns, until it has caught up with this node.
     pub(in crate::proto) newcomer: Option<Newcomer>,
     /// True if the peer has announced that it answers queries about claims.
     pub(in crate::proto) answers_queries: bool,
@@ -144,11 +144,14 @@ impl Peer {
         self.timer(batching).is_some_and(|timer| timer <= time)
     }
 
-    /// Sends the journal of `origin` from `from` on, unless the link is still busy with that journal.
+    /// Sends the journal of `origin` from `from` on, unless that repeats operations while the peer is still getting
+    /// earlier ones, or a snapshot.
     ///
-    /// A busy link delays operations, and loses none. Sending them again would delay the rest, until that looks lost too.
-    pub(super) fn resend(&mut self, origin: NodeId, from: Seq) {
-        if !self.is_backlogged || !self.sending.contains_key(&origin) {
+    /// They are then late, or wait for those, but are not lost. Sending them again would delay the rest.
+    pub(super) fn resend(&mut self, origin: NodeId, from: Seq, now: Instant) {
+        let gets_snapshot =
+            self.snapshot.is_some() || self.donor.is_some_and(|donor| donor.is_sending(now));
+        if !(self.is_backlogged || gets_snapshot) || !self.sending.contains_key(&origin) {
             self.sending.insert(origin, from);
         }
     }

@@ -4,16 +4,17 @@
 
 mod detours;
 mod journals;
+mod newcomers;
 mod reports;
 mod snapshots;
 
 use std::time::{Duration, Instant};
 
-use super::{batching::Batching, copies::Copies, journal::Tails, newcomer::Newcomer, peer::Peer};
+use super::{batching::Batching, copies::Copies, journal::Tails, peer::Peer};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        Durability, Lane, Position, PostKey, Replica, SmallMap, SmallSet, TailLimits, TopicKey,
+        Lane, Position, PostKey, Replica, SmallMap, SmallSet, TailLimits, TopicKey,
         membership::liveness::Liveness, wire::Encoded,
     },
 };
@@ -46,6 +47,7 @@ pub(crate) struct Peers {
     least_confirmed: Option<Seq>,
     /// For each origin, when a peer was last asked for its operations, and the first one that was missing then.
     last_pulls: SmallMap<NodeId, (Instant, Seq)>,
+    newcomer_timeout: Option<Instant>,
     snapshots_made: u64,
     /// The peer whose snapshot this node has last reported to be receiving.
     named_donor: Option<NodeId>,
@@ -66,6 +68,7 @@ impl Peers {
             copies: Copies::default(),
             least_confirmed: None,
             last_pulls: SmallMap::new(),
+            newcomer_timeout: None,
             snapshots_made: 0,
             named_donor: None,
             lanes_due: SmallSet::new(),
@@ -108,13 +111,6 @@ impl Peers {
         self.liveness.handle_live(node);
     }
 
-    /// Notes that a live peer has just joined or returned, while this node's journal ends at `journal_end`.
-    pub(crate) fn handle_newcomer(&mut self, node: NodeId, journal_end: Seq, now: Instant) {
-        let peer = self.all.get_or_insert_default(node);
-        let is_behind = peer.have.get(self.own) < journal_end;
-        peer.newcomer = is_behind.then(|| Newcomer::new(journal_end, now));
-    }
-
     /// Merges the position that a peer reports as stored. Returns the peer's previous position, or `None` if the report
     /// is ignored because it names too many origins.
     ///
@@ -139,10 +135,9 @@ impl Peers {
             }
             before = Some(std::mem::replace(&mut peer.have, merged));
             peer.cancel_snapshot(replica);
-            let stored = peer.have.get(self.own);
-            let end = replica.applied().get(self.own);
+            let newcomer = peer.newcomer.take();
             peer.newcomer =
-                peer.newcomer.and_then(|newcomer| newcomer.handle_stored(stored, end, now));
+                newcomer.and_then(|newcomer| newcomer.handle_have(&peer.have, replica, now));
         }
         // Resume sending operations that waited for the peer's snapshot, or for this node's restore.
         let is_batched = |origin| origin == self.own && self.batching.operations_due_at().is_some();
@@ -213,21 +208,6 @@ impl Peers {
         self.liveness
             .live()
             .filter(move |&node| self.get(node).is_some_and(|peer| peer.have.covers(id)))
-    }
-
-    /// Returns how many of the live peers a push with this `durability` waits for.
-    pub(crate) fn awaited_copies(&self, durability: Durability, now: Instant) -> usize {
-        let is_strict = matches!(durability, Durability::Strict(_));
-        let is_awaited = |peer: &&Peer| {
-            is_strict || peer.newcomer.is_none_or(|newcomer| now < newcomer.late_at())
-        };
-        self.live().filter(is_awaited).take(durability.peers()).count()
-    }
-
-    /// Returns the next time after `now` from which pushes do not wait for a newcomer.
-    pub(crate) fn next_late_newcomer(&self, now: Instant) -> Option<Instant> {
-        let times = self.all.values().filter_map(|peer| Some(peer.newcomer?.late_at()));
-        times.filter(|&late_at| late_at > now).min()
     }
 
     /// Returns up to where at least `copies` live peers have stored this node's journal.
@@ -419,7 +399,7 @@ impl Peers {
 
     /// Schedules the periodic retransmission to all linked peers: this node's stored position, reports on the
     /// `unsettled` topics, and operations that a peer has not confirmed since the last call.
-    pub(crate) fn repeat(&mut self, unsettled: &[TopicKey], applied: &Position) {
+    pub(crate) fn repeat(&mut self, unsettled: &[TopicKey], applied: &Position, now: Instant) {
         let repeated = self.reporting.repeat(unsettled);
         for peer in self.all.values_mut().filter(|peer| peer.linked) {
             peer.is_position_due = true;
@@ -431,7 +411,7 @@ impl Peers {
             if peer.stored_at_last_check.replace(stored) == Some(stored)
                 && stored < applied.get(self.own)
             {
-                peer.resend(self.own, stored);
+                peer.resend(self.own, stored, now);
             }
         }
         self.lanes_due.extend(Lane::ALL.map(|lane| (lane, None)));

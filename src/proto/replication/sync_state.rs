@@ -135,8 +135,17 @@ impl SyncState {
 
     /// Returns whether the replica lacks a part of a live peer's backlog.
     pub(crate) fn lacks_any_backlog(&self, liveness: &Liveness, replica: &Replica) -> bool {
-        let mut backlogs = self.backlogs.iter();
-        backlogs.any(|(&peer, backlog)| liveness.is_live(peer) && lacks_backlog(backlog, replica))
+        self.lacked_backlogs(liveness, replica).next().is_some()
+    }
+
+    /// Returns the live peers of whose backlogs the replica lacks a part.
+    pub(crate) fn lacked_backlogs(
+        &self,
+        liveness: &Liveness,
+        replica: &Replica,
+    ) -> impl Iterator<Item = NodeId> {
+        let lacked = self.backlogs.iter().filter(|(_, backlog)| lacks_backlog(backlog, replica));
+        lacked.map(|(&peer, _)| peer).filter(|&peer| liveness.is_live(peer))
     }
 
     /// Returns whether the node was paused, and its peers have not answered since.

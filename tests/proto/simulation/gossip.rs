@@ -3,6 +3,8 @@
 //! Gossip reaches every node that can be reached through others. News takes a while, and news of a death
 //! takes longer than news of a start. Some news is wrong.
 
+use exosphere::proto::Position;
+
 use super::{
     Checked,
     world::{Micros, PlannedEvent, World},
@@ -21,7 +23,7 @@ pub(super) struct View {
     pub(super) live: bool,
     /// Since when it has believed that.
     pub(super) since: Micros,
-    /// True if the other has confirmed its whole journal at any instant since then.
+    /// True if the other has reported since then that it lacks nothing of this node.
     pub(super) has_caught_up: bool,
     /// When it will change its belief, unless the situation changes before.
     due: Option<Micros>,
@@ -61,14 +63,10 @@ impl World {
         view.live && view.since + 1_000_000 < self.now
     }
 
-    /// Notes which peers have confirmed the whole journal of a node.
-    pub(super) fn note_caught_up(&mut self, node: usize) {
-        for other in 0..self.nodes.len() {
-            let lag = self.core(node).view().lag_of(self.nodes[other].id);
-            if let Some(view) = self.views.get_mut(&(node, other)) {
-                view.has_caught_up |= lag.operations == 0;
-            }
-        }
+    /// Notes that a node hears what another has stored.
+    pub(super) fn note_have(&mut self, node: usize, other: usize, have: &Position) {
+        let has_all = have.includes(self.core(node).replica().applied());
+        self.views.get_mut(&(node, other)).expect("each pair has a view").has_caught_up |= has_all;
     }
 
     /// Returns whether a node has waited long enough for another that has joined or returned, and has never caught up.

@@ -146,6 +146,9 @@ impl World {
         if matches!(frame, Frame::Snapshot { .. }) {
             self.seen.snapshot_parts += 1;
         }
+        if let Frame::Have(have) = &frame {
+            self.note_have(to, from, have);
+        }
         let (id, now) = (self.nodes[from].id, self.instant());
         self.core_mut(to).handle_frame(id, frame, now);
         self.after(to)

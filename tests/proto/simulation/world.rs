@@ -361,7 +361,6 @@ impl World {
                 self.plan(due.saturating_sub(self.now), PlannedEvent::Timer { node });
             }
         }
-        self.note_caught_up(node);
         self.check_verdicts(node)?;
         self.check_node(node)
     }

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use exosphere::{Level, client::Client};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::site::{self, until_ready};
@@ -21,6 +21,7 @@ use crate::{
 const SECOND: Duration = Duration::from_secs(1);
 const MEGABIT: u32 = 125_000;
 const DATA_BYTES: usize = 2_000_000;
+const LONGEST_WAIT: Duration = Duration::from_secs(3);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
 
 /// The machine of the new node.
@@ -40,10 +41,7 @@ async fn joining(old: usize, source: Source, bytes_per_second: u32, dice: Dice) 
         site::start(&cluster, machine, FORGOTTEN_AFTER).await;
         until_ready(&cluster.node(machine)).await;
     }
-    for number in 0..1_000 {
-        let topic = cluster.node(writer).topic(&format!("/kept/{}", number % 10)).unwrap();
-        topic.publish("x".repeat(DATA_BYTES / 1_000)).await.unwrap();
-    }
+    publish_data(&cluster, writer).await;
     if source == Source::Snapshot {
         cluster.drain(NEW).await;
         sleep(4 * FORGOTTEN_AFTER).await; // The others forget the writer's journal.
@@ -53,34 +51,136 @@ async fn joining(old: usize, source: Source, bytes_per_second: u32, dice: Dice) 
     cluster
 }
 
+async fn publish_data(cluster: &Cluster, machine: usize) {
+    for number in 0..1_000 {
+        let topic = cluster.node(machine).topic(&format!("/kept/{}", number % 10)).unwrap();
+        topic.publish("x".repeat(DATA_BYTES / 1_000)).await.unwrap();
+    }
+}
+
 /// Returns how long the data takes on a line that carries nothing else.
 fn transfer_time(bytes_per_second: u32) -> Duration {
     SECOND * DATA_BYTES as u32 / bytes_per_second
 }
 
 async fn push(client: &Client) -> Level {
-    let began = now();
-    let acknowledgement = client.push("x").await.unwrap();
-    assert!(began.elapsed() < 3 * SECOND, "a push has waited for {:?}", began.elapsed());
-    acknowledgement.level
+    timeout(LONGEST_WAIT, client.push("x")).await.expect("a push has waited").unwrap().level
+}
+
+/// Pushes and sets timers on an old node, until the new one is ready. None of that may wait for long.
+async fn work_until_ready(cluster: &Cluster, client: &Client, old: usize) {
+    let topic = cluster.node(old).topic("/timers").unwrap();
+    while site::get(&cluster.node(NEW), "/healthz").await.0 != 200 {
+        push(client).await;
+        let setting = topic.publish_in("timer", 999 * SECOND, "x".repeat(1_000));
+        timeout(LONGEST_WAIT, setting).await.expect("a timer has waited").unwrap();
+        sleep(SECOND / 10).await;
+    }
 }
 
 #[test]
-fn pushes_wait_for_a_new_node_only_once_it_has_caught_up() {
+fn a_node_waits_for_a_new_one_only_once_that_has_caught_up() {
     isolated(|| {
         for source in [Source::Journal, Source::Snapshot] {
             simulate(1, async |dice| {
                 let cluster = joining(1, source, MEGABIT, dice).await;
                 let client = site::connect(&cluster, 0, CancellationToken::new).await;
-                while site::get(&cluster.node(NEW), "/healthz").await.0 != 200 {
-                    push(&client).await;
-                    sleep(SECOND / 10).await;
-                }
-                sleep(3 * SECOND).await; // In virtual time, for what was pushed meanwhile.
 
+                work_until_ready(&cluster, &client, 0).await;
+
+                sleep(3 * SECOND).await; // In virtual time, for what was pushed meanwhile.
                 assert_eq!(push(&client).await, Level::Replicated);
             });
         }
+    });
+}
+
+/// Goal: the new node soon has the survivor's short journal. But the survivor's next operations follow the dead node's.
+/// Once that node is forgotten, only a snapshot has them.
+#[test]
+fn the_death_of_the_writer_stalls_neither_its_clients_nor_the_catch_up() {
+    simulate_isolated(5, async |dice| {
+        let cluster = joining(2, Source::Journal, MEGABIT, dice).await;
+        let client = site::connect(&cluster, 0, CancellationToken::new).await;
+        push(&client).await;
+        sleep(3 * SECOND).await;
+        cluster.crash(0);
+        timeout(3 * LONGEST_WAIT, client.push("x")).await.expect("the client moves").unwrap();
+
+        let snapshot = async {
+            while !site::get(&cluster.node(NEW), "/healthz").await.1.contains("snapshot") {
+                sleep(SECOND / 10).await;
+            }
+            timeout(transfer_time(MEGABIT) * 3 / 2, until_ready(&cluster.node(NEW))).await
+        };
+        let both = async { tokio::join!(work_until_ready(&cluster, &client, 1), snapshot) };
+
+        let ((), arrived) = timeout(60 * SECOND, both).await.expect("the new node is never ready");
+
+        arrived.expect("the snapshot has taken too long");
+    });
+}
+
+#[cfg(feature = "control")]
+#[test]
+fn a_backend_can_publish_while_the_only_peer_catches_up() {
+    use exosphere::{Control, Role};
+    use hyper::service::Service;
+
+    simulate_isolated(8, async |dice| {
+        let cluster = joining(1, Source::Snapshot, MEGABIT, dice).await;
+        let token = Control::random_token();
+        let control = Control::new().token("ops", Role::Admin, &token);
+        let api = cluster.node(0).control_service("/", control).unwrap();
+        until("the nodes have met", LONGEST_WAIT, || cluster.sees(0).len() == 2).await;
+        let request = http::Request::post("/api/v1/publish")
+            .header("host", "localhost")
+            .header("authorization", format!("Bearer {token}"))
+            .header("content-type", "application/json")
+            .body(r#"{"topic":"/kept/0","event":"said","data":1}"#.to_owned());
+
+        let response = api.call(request.unwrap()).await.unwrap();
+
+        assert_eq!(response.status(), 200);
+    });
+}
+
+#[test]
+fn the_only_ready_node_keeps_its_clients_until_the_new_one_has_caught_up() {
+    simulate_isolated(6, async |dice| {
+        let cluster = joining(1, Source::Snapshot, MEGABIT, dice).await;
+        let client = site::connect(&cluster, 0, CancellationToken::new).await;
+        let pushing = async {
+            while cluster.node(NEW).report().member.sessions == 0 {
+                push(&client).await;
+                sleep(SECOND / 10).await;
+            }
+        };
+        let draining = async {
+            sleep(5 * SECOND).await;
+            cluster.drain(0).await;
+        };
+
+        tokio::join!(pushing, draining);
+    });
+}
+
+#[test]
+fn a_node_that_returns_warns_while_it_serves_without_the_data_of_its_peers() {
+    simulate_isolated(7, async |dice| {
+        let cluster = joining(1, Source::Journal, 100 * MEGABIT, dice).await;
+        until_ready(&cluster.node(NEW)).await;
+        sleep(10 * SECOND).await; // In virtual time, until its start is over.
+        cluster.net.split(&[0], &[NEW]);
+        publish_data(&cluster, 0).await;
+        until("the nodes are apart", 9 * SECOND, || cluster.sees(NEW).len() == 1).await;
+        cluster.net.set_downlink(NEW, MEGABIT / 2);
+        cluster.net.heal();
+
+        let warns =
+            || cluster.node(NEW).report().warnings.iter().any(|it| it.kind == "catching_up");
+        until("the node warns", 20 * SECOND, warns).await;
+        until("the warning ends", 3 * transfer_time(MEGABIT), || !warns()).await;
     });
 }
 

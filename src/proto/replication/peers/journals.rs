@@ -221,9 +221,15 @@ impl Peers {
     }
 
     /// Notes that a peer asks for the operations of `origin`, from `from` on.
-    pub(in crate::proto) fn handle_pull(&mut self, peer: NodeId, origin: NodeId, from: Seq) {
+    pub(in crate::proto) fn handle_pull(
+        &mut self,
+        peer: NodeId,
+        origin: NodeId,
+        from: Seq,
+        now: Instant,
+    ) {
         if let Some(peer_state) = self.all.get_mut(&peer) {
-            peer_state.resend(origin, from);
+            peer_state.resend(origin, from, now);
             self.lanes_due.insert((Lane::Journal, Some(peer)));
         }
     }

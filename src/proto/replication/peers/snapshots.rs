@@ -102,7 +102,7 @@ impl Peers {
             return;
         }
         let peer_state = self.all.get_mut(&peer).expect("a snapshot is for a linked peer");
-        if peer_state.donor.is_some_and(|donor| donor.replaces(self.own, now)) {
+        if peer_state.donor.is_some_and(|donor| donor.node != self.own && donor.is_sending(now)) {
             return;
         }
         let (mut refused, mut made_at) = (0, now);

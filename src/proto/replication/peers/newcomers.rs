@@ -1,0 +1,55 @@
+//! Tracks which peers are [newcomers](crate::proto::replication::newcomer), and so how many copies are worth a wait.
+
+use std::time::Instant;
+
+use super::Peers;
+use crate::{
+    id::NodeId,
+    proto::{Durability, Replica, replication::newcomer::Newcomer},
+};
+
+impl Peers {
+    /// Notes that a live peer has just joined or returned.
+    pub(crate) fn handle_newcomer(&mut self, node: NodeId, replica: &Replica, now: Instant) {
+        let peer = self.all.get_or_insert_default(node);
+        peer.newcomer = Newcomer::new(&peer.have, replica, now);
+        self.plan_newcomer_timeout();
+    }
+
+    /// Marks the newcomers whose time is up as late. Returns whether there may have been any.
+    pub(crate) fn try_time_out_newcomers(&mut self, now: Instant) -> bool {
+        if self.newcomer_timeout.is_none_or(|due| now < due) {
+            return false;
+        }
+        for newcomer in self.all.values_mut().filter_map(|peer| peer.newcomer.as_mut()) {
+            newcomer.handle_timeout(now);
+        }
+        self.plan_newcomer_timeout();
+        true
+    }
+
+    /// Returns when the next newcomer becomes late.
+    pub(crate) fn newcomer_timeout(&self) -> Option<Instant> {
+        self.newcomer_timeout
+    }
+
+    /// Returns how many of the live peers must store an operation with this `durability`.
+    pub(crate) fn awaited_copies(&self, durability: Durability) -> usize {
+        let is_strict = matches!(durability, Durability::Strict(_));
+        let newcomers = self.live().map(|peer| peer.newcomer.as_ref());
+        let awaited =
+            newcomers.filter(|newcomer| is_strict || !newcomer.is_some_and(Newcomer::is_late));
+        awaited.take(durability.peers()).count()
+    }
+
+    /// Returns whether there are live peers, and all of them are still catching up.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_only_newcomers(&self) -> bool {
+        !self.liveness.is_alone() && self.live().all(|peer| peer.newcomer.is_some())
+    }
+
+    fn plan_newcomer_timeout(&mut self) {
+        let newcomers = self.all.values().filter_map(|peer| peer.newcomer.as_ref());
+        self.newcomer_timeout = newcomers.filter_map(Newcomer::poll_timeout).min();
+    }
+}
