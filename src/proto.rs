@@ -86,6 +86,8 @@ pub use log::{
     topics::{TopicKey, TopicState, Topics},
 };
 pub use maps::{MapCopy, MapEntry, MapLimits, MapSize, MapUsage, Maps};
+#[cfg(feature = "sqlx-0_9")]
+pub(crate) use membership::announcement::DatabaseAccess;
 pub use membership::{
     announcement::{Announcement, InvalidAnnouncement, MemberState},
     events::NodeEvent,

@@ -136,7 +136,7 @@ impl Database {
         if let Some(why) = &lacking {
             health.handle_trouble(Trouble::Unreachable, Some(why), now);
             self.status.handle_lack(peer_has_database);
-        } else if let Some(why) = health.why_distant() {
+        } else if let Some(why) = health.why_slowed(now) {
             health.handle_trouble(Trouble::Distant, Some(&why), now);
         }
         let current = health.warning(now);
@@ -157,7 +157,7 @@ impl Database {
         warnings.set(Incident::Schema, OLD_SCHEMA, is_old.then_some("this version has revision 2"));
     }
 
-    /// Runs a call, unless this node has sent its client away for the database's sake. The client's next node is faster,
+    /// Runs a call, unless this node has lost the database, and another has taken over the session. That node is faster,
     /// and the call's record lets only one run commit.
     async fn run_unless_moved(&self, call: TransactionalCall<'_>) -> Result<CallAnswer> {
         let hub = call.session.hub();

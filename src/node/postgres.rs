@@ -1,20 +1,20 @@
-//! Runs the relay of an application's database as a job of the cluster, and sends the clients of a node that alone
-//! lacks the database to its peers.
+//! Runs the relay of an application's database as a job of the cluster, and gives the work of a node that alone lacks
+//! the database to its peers: its clients, the calls of those that have left, and the relay.
 
 use std::{
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
-use tokio::time::sleep;
+use tokio::{sync::watch, task::yield_now, time::sleep};
 use tracing::{Span, info, warn};
 
 use super::{Inner, Node, jobs};
 use crate::{
     base::clock,
-    hub::Unfit,
+    hub::{Hub, Unfit},
     live::postgres::{Database, Relay},
-    proto::{Close, CloseCode, Roster},
+    proto::{Close, CloseCode, DatabaseAccess, MemberState, Roster},
 };
 
 /// All versions must use this name.
@@ -23,7 +23,7 @@ const JOB: &str = "exosphere postgres relay";
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Starts the tasks of the database, if there is one. This node offers to be the relay whenever it can read.
+    /// Starts the tasks of the database, if there is one.
     pub(super) fn start_database(&self) {
         let Some(database) = self.inner.database.clone() else { return };
         let relay = Relay::new(Arc::clone(&database), self.cluster());
@@ -31,12 +31,9 @@ impl Node {
         let inner = Arc::downgrade(&self.inner);
         let tasks = self.inner.hub.tasks();
         tasks.spawn(Span::current(), async move {
-            let relaying = async {
-                while jobs::run(&hub, JOB, |_| relay.run()).await.is_some() {
-                    relay.recover().await;
-                }
-            };
-            let watching = watch(inner, &database);
+            let (is_lost, until_lost) = watch::channel(false);
+            let relaying = offer_relay(&hub, &relay, until_lost);
+            let watching = keep_checking(inner, &database, is_lost);
             let maintaining = database.maintain(hub.tasks());
             let interrupting = async {
                 loop {
@@ -58,12 +55,20 @@ impl Node {
         let roster = mesh.roster().borrow().clone();
         let peer_has_database = roster.peers_with_database().next().is_some();
         database.warn(hub.warnings(), peer_has_database, now);
-        if mesh.announcement().has_database != lacking.is_none() {
-            mesh.announce(|own| own.has_database = lacking.is_none()).await;
-        }
-
         let was_lasting = outage.is_lasting();
         outage.handle_check(lacking.is_some() && peer_has_database, now);
+        let access = match lacking {
+            None => DatabaseAccess::Up,
+            Some(_) if outage.is_lasting() => DatabaseAccess::Lost,
+            Some(_) => DatabaseAccess::Unknown,
+        };
+        if mesh.announcement().database != access {
+            mesh.announce(|own| own.database = access).await;
+        }
+        if access == DatabaseAccess::Up && mesh.announcement().state == MemberState::Active {
+            adopt_stranded_calls(hub, &roster).await;
+        }
+
         if outage.is_lasting() != was_lasting {
             // Anybody can read this in the health check, so it does not quote the error.
             let why = "this node cannot use the database, and other nodes can";
@@ -86,11 +91,41 @@ impl Node {
     }
 }
 
-async fn watch(inner: Weak<Inner>, database: &Database) {
+async fn keep_checking(inner: Weak<Inner>, database: &Database, is_lost: watch::Sender<bool>) {
     let mut outage = OwnOutage::default();
     while let Some(inner) = inner.upgrade() {
         Node { inner }.check_database(database, &mut outage).await;
+        is_lost.send_replace(outage.is_lasting());
         sleep(CHECK_EVERY).await;
+    }
+}
+
+/// Offers this node as the relay whenever it can read, unless it has lost the database while a peer has it.
+async fn offer_relay(hub: &Arc<Hub>, relay: &Relay, mut is_lost: watch::Receiver<bool>) {
+    while is_lost.wait_for(|is_lost| !is_lost).await.is_ok() {
+        let until_lost = async { _ = is_lost.wait_for(|is_lost| *is_lost).await };
+        let failed = tokio::select! {
+            biased;
+            ended = jobs::run(hub, JOB, |_| relay.run()) => ended,
+            () = until_lost => continue,
+        };
+        if failed.is_none() {
+            return;
+        }
+        relay.recover().await;
+    }
+}
+
+/// Takes over the calls that clients have left on nodes without a database, unless a node with a lower id can.
+async fn adopt_stranded_calls(hub: &Hub, roster: &Roster) {
+    let owners = Vec::from_iter(roster.peers_that_lost_database().map(|member| member.id));
+    if owners.is_empty() || roster.peers_with_database().any(|member| member.id < hub.id()) {
+        return;
+    }
+    let mut after = None;
+    while let Some(last) = hub.with(|core, now| core.adopt_stranded_pushes(&owners, after, now)) {
+        after = Some(last);
+        yield_now().await;
     }
 }
 

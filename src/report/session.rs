@@ -314,9 +314,12 @@ fn describe_step(what: What) -> (&'static str, String) {
         }
         What::Attached { resumed: true, .. } => ("attached", say("the client was back")),
         What::Attached { resumed: false, .. } => ("attached", say("the session began")),
-        What::Adopted { from } => {
-            ("adopted", format!("the node took over the session, because node {from} is gone"))
-        }
+        What::Adopted { from } => (
+            "adopted",
+            format!(
+                "the node took over the session, because node {from} is gone or has lost its database"
+            ),
+        ),
         What::Detached(why) => ("detached", format!("the client was away: {why:?}")),
         What::Claimed { by } => ("claimed", format!("the session moved to node {by}")),
         What::Joined { behind: Some(true) } => ("joined", say("it joined after the message")),

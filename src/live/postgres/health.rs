@@ -21,6 +21,9 @@ pub(super) const READ_ONLY: &str = "its connections can only read";
 /// From which round trip a call holds its topic for seconds, and so delays the users of all nodes.
 const DISTANT_FROM: Duration = Duration::from_millis(300);
 
+/// From which round trip the way to the database explains why work piles up.
+const NOTABLE_FROM: Duration = Duration::from_millis(100);
+
 /// For how long a trouble may last without a warning. A restart of the database takes less.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
@@ -41,10 +44,11 @@ pub(super) enum Trouble {
     Topic,
     Connecting,
     Pool,
+    Queries,
 }
 
 impl Trouble {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Unreachable,
         Self::Distant,
         Self::Replica,
@@ -53,6 +57,7 @@ impl Trouble {
         Self::Topic,
         Self::Connecting,
         Self::Pool,
+        Self::Queries,
     ];
 
     /// Returns what is wrong, and what to do.
@@ -83,6 +88,10 @@ impl Trouble {
             Self::Pool => (
                 "all connections are busy",
                 "look at the server's load and at slow handlers, or enlarge the pool",
+            ),
+            Self::Queries => (
+                "queries wait for their turn",
+                "they are slow or many: look at them in the console, or enlarge the pool",
             ),
         }
     }
@@ -184,8 +193,14 @@ impl Health {
     }
 
     pub(super) fn why_distant(&self) -> Option<String> {
-        let round_trip = self.0.lock().round_trip;
-        (round_trip >= DISTANT_FROM).then(|| format!("a round trip takes {round_trip:.1?}"))
+        self.describe_round_trip_from(DISTANT_FROM)
+    }
+
+    /// Returns how slow the way to the database is, if that makes the node distant, or explains why work piles up.
+    pub(super) fn why_slowed(&self, now: Instant) -> Option<String> {
+        let piles = [Trouble::Topic, Trouble::Pool, Trouble::Queries];
+        let has_pile = piles.into_iter().any(|trouble| self.has(trouble, now));
+        self.describe_round_trip_from(if has_pile { NOTABLE_FROM } else { DISTANT_FROM })
     }
 
     pub(super) fn has(&self, trouble: Trouble, now: Instant) -> bool {
@@ -203,6 +218,11 @@ impl Health {
             Some(detail) => (trouble, format!("{detail}; {advice}")),
             None => (trouble, advice.to_owned()),
         })
+    }
+
+    fn describe_round_trip_from(&self, least: Duration) -> Option<String> {
+        let round_trip = self.0.lock().round_trip;
+        (round_trip >= least).then(|| format!("a round trip takes {round_trip:.1?}"))
     }
 }
 

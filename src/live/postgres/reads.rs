@@ -68,8 +68,10 @@ impl Database {
         let counting = OnDrop::new(|| {
             CurrentCall::with_tally(|tally| tally.add_blocked(clock::now() - asked_at));
         });
-        let _turn = users.wait(session.principal().cloned()).await;
-        let permits = vec![acquire(queries).await, self.acquire_read_permit().await];
+        let turn =
+            async { (users.wait(session.principal().cloned()).await, acquire(queries).await) };
+        let (_turn, permit) = self.connections.health.wait(Trouble::Queries, None, turn).await;
+        let permits = vec![permit, self.acquire_read_permit().await];
         let mut lease = self.begin_snapshot().await?;
         drop(counting);
         lease.cancel_when_dropped(permits);

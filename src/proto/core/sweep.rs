@@ -95,6 +95,41 @@ impl Core {
         }
     }
 
+    /// Takes over sessions of the live `owners`, which cannot run pushes: those that have open pushes and no client.
+    /// Checks a limited number of sessions behind `after`. Returns the last one that it has checked, if more follow.
+    ///
+    /// Only its owner has the request of a client. So a session stays if a guard would need that for one of its pushes.
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn adopt_stranded_pushes(
+        &mut self,
+        owners: &[NodeId],
+        after: Option<SessionId>,
+        now: Instant,
+    ) -> Option<SessionId> {
+        if self.leaving || self.restoring.is_some() {
+            return None;
+        }
+        let at_once = self.limits.at_once.get();
+        let checked = Vec::from_iter(self.replica.sessions_after(after).take(at_once));
+        let last = checked.last().filter(|_| checked.len() == at_once).map(|session| session.id);
+        let can_move = |inbox: &crate::proto::Inbox| {
+            !inbox.is_idle() && inbox.open().all(|push| push.facts.is_from_writer)
+        };
+        let mut stranded = Vec::new();
+        for session in checked {
+            if let Presence::Detached(why) = session.presence
+                && owners.contains(&session.claim.node)
+                && self.replica.inbox(session.id).is_some_and(can_move)
+            {
+                stranded.push((session.id, why));
+            }
+        }
+        for (session, why) in stranded {
+            self.adopt_session(session, why, now);
+        }
+        last
+    }
+
     /// Notifies handlers in place of the dead `node`. This covers the sessions that other nodes closed just
     /// before it died, and whose close it had not received.
     pub(super) fn report_closes_missed_by(&mut self, node: NodeId, now: Instant) {

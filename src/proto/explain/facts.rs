@@ -136,7 +136,7 @@ pub enum What {
     },
     /// The node took the session over from a dead node.
     Adopted {
-        /// The dead node.
+        /// The node that has died, or has lost its database.
         from: NodeId,
     },
     /// The session joined the topic.

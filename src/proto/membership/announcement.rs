@@ -22,6 +22,35 @@ pub enum MemberState {
     Joining,
 }
 
+/// Whether a node can use the database of its application.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub(crate) enum DatabaseAccess {
+    /// The node has no database, is of an earlier version, or has a trouble that may pass or concern all nodes.
+    #[default]
+    Unknown,
+    /// The database answers it.
+    Up,
+    /// It has lost the database while a peer had it, and leaves its work to such peers.
+    Lost,
+}
+
+impl DatabaseAccess {
+    fn read(name: Option<&str>) -> Self {
+        [Self::Up, Self::Lost]
+            .into_iter()
+            .find(|access| Some(access.name()) == name)
+            .unwrap_or_default()
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "",
+            Self::Up => "up",
+            Self::Lost => "lost",
+        }
+    }
+}
+
 impl fmt::Display for MemberState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -51,8 +80,7 @@ pub struct Announcement {
     pub(crate) local_url: Option<String>,
     /// The loopback ports of all nodes that it has known. Their pages may outlive them.
     pub(crate) page_ports: Vec<u16>,
-    /// True while the database of its application answers it. Earlier versions never say so.
-    pub(crate) has_database: bool,
+    pub(crate) database: DatabaseAccess,
     /// True if it writes its own record as a member. Earlier versions do not.
     pub(crate) records_itself: bool,
     /// Its address, if that is no longer the one by which gossip names it.
@@ -155,7 +183,7 @@ impl Announcement {
             (Self::URL, self.url.clone().unwrap_or_default()),
             (Self::LOCAL_URL, self.local_url.clone().unwrap_or_default()),
             (Self::PAGE_PORTS, self.page_ports.iter().map(|port| format!("{port} ")).collect()),
-            (Self::DATABASE, if self.has_database { "up" } else { "" }.to_owned()),
+            (Self::DATABASE, self.database.name().to_owned()),
             (Self::RECORDS_ITSELF, if self.records_itself { "1" } else { "" }.to_owned()),
         ];
         entries.extend(self.catalog.entries());
@@ -182,7 +210,7 @@ impl Announcement {
             url: entry(Self::URL).filter(|url| is_url(url)).map(str::to_owned),
             local_url: entry(Self::LOCAL_URL).filter(|url| is_url(url)).map(str::to_owned),
             page_ports: ports.filter_map(|port| port.parse().ok()).collect(),
-            has_database: entry(Self::DATABASE) == Some("up"),
+            database: DatabaseAccess::read(entry(Self::DATABASE)),
             records_itself: entry(Self::RECORDS_ITSELF) == Some("1"),
             moved_to: entry(Self::MOVED_TO).and_then(|addr| addr.parse().ok()),
             catalog: Catalog::read(entry),
@@ -205,7 +233,7 @@ mod tests {
             url: Some("https://a.example:8443".into()),
             local_url: Some("http://127.0.0.1:8080".into()),
             page_ports: vec![8080, 8081],
-            has_database: true,
+            database: DatabaseAccess::Lost,
             records_itself: true,
             moved_to: None,
             catalog: Catalog::EMPTY,

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
 
+use super::announcement::DatabaseAccess;
 use crate::{
     id::NodeId,
     proto::{Announcement, MemberState, wire::ProtocolRange},
@@ -30,7 +31,7 @@ static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     url: None,
     local_url: None,
     page_ports: Vec::new(),
-    has_database: false,
+    database: DatabaseAccess::Unknown,
     records_itself: false,
     moved_to: None,
     catalog: super::catalog::Catalog::EMPTY,
@@ -146,7 +147,14 @@ impl Roster {
     pub(crate) fn peers_with_database(&self) -> impl Iterator<Item = &Member> {
         let peers =
             self.0.iter().filter(|member| !member.this && member.state() == MemberState::Active);
-        peers.filter(|member| member.announcement().has_database)
+        peers.filter(|member| member.announcement().database == DatabaseAccess::Up)
+    }
+
+    /// Returns the other nodes that leave their work to those with a database.
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn peers_that_lost_database(&self) -> impl Iterator<Item = &Member> {
+        let peers = self.0.iter().filter(|member| !member.this);
+        peers.filter(|member| member.announcement().database == DatabaseAccess::Lost)
     }
 
     /// Returns the newest version of the protocol that all nodes speak. While a cluster is upgraded

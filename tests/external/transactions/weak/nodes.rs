@@ -7,6 +7,7 @@ use exosphere::{
     live::{Allow, Channel, Data, Result, Retry, State},
     postgres::Tx,
 };
+use futures_util::future::join_all;
 use rustix::process::Signal;
 use sqlx::PgPool;
 
@@ -121,6 +122,75 @@ async fn a_call_that_a_distant_node_has_begun_follows_its_client() {
     list.call::<serde_json::Value>("add_slowly", 100).await.unwrap();
 
     assert_eq!(site.items().await, ["tea"]);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn another_node_runs_the_calls_that_a_client_has_left_on_a_node_without_its_database() {
+    let with_fault = async |fault: fn(&Cable)| {
+        let site = Site::new().await;
+        let (nodes, ana, list) = with_one_distant(&site, Duration::ZERO).await;
+        let session = ana.session();
+        let open_calls = || {
+            nodes[1].tower.node.look(|core| core.replica().inbox(session).unwrap().open().count())
+        };
+        fault(&nodes[0].cable);
+        let leaving = async {
+            until("the cluster has both calls", || open_calls() == 2).await;
+            ana.close().await;
+        };
+
+        let _ = tokio::join!(
+            list.call::<()>("add_slowly", 100),
+            list.call::<()>("add", "milk"),
+            leaving
+        );
+
+        until_true(&site.server, "count(*) = 2 FROM items").await;
+        assert_eq!(site.items().await, ["tea", "milk"]);
+    };
+    tokio::join!(
+        with_fault(Cable::cut),
+        with_fault(|cable| cable.delay(Duration::from_millis(500)))
+    );
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_distant_node_leaves_the_relay_to_a_near_one() {
+    let site = Site::new().await;
+    let nodes = [site.wire(4, list()).await, site.wire(4, list()).await];
+    meet(nodes.each_ref().map(|node| &node.tower.node)).await;
+    let relays =
+        |at: usize| nodes[at].tower.node.report().member.relay.is_some_and(|it| it.is_active);
+    until("one node is the relay", || relays(0) != relays(1)).await;
+    let first = usize::from(relays(1));
+
+    for (slow, near) in [(first, 1 - first), (1 - first, first)] {
+        nodes[near].cable.delay(Duration::ZERO);
+        nodes[slow].cable.delay(Duration::from_millis(200));
+        until("the near node is the relay", || relays(near) && !relays(slow)).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_node_says_why_the_queries_of_one_user_pile_up() {
+    let with_delay = async |millis, cause| {
+        let site = Site::new().await;
+        let (nodes, _ana, list) = with_one_distant(&site, Duration::from_millis(millis)).await;
+        // Each takes about a second.
+        let round_trips = 500 / millis;
+        let flood = join_all((0..25).map(|_| list.query::<()>("chat", round_trips)));
+        tokio::select! {
+            answers = flood => panic!("no warning has {cause:?}: {answers:?}"),
+            () = honest::names(&nodes[0].tower.node, cause) => {}
+        }
+    };
+    tokio::join!(
+        with_delay(5, "queries wait for their turn"),
+        with_delay(100, "the way to the database is slow")
+    );
 }
 
 #[tokio::test]
