@@ -125,7 +125,7 @@ impl BridgeTask {
             handled_count += 1;
         }
         for receipt in receipts.iter().chain(&gap) {
-            receipt.stored_as_push(1).await;
+            receipt.stored(1).await;
         }
         if self.hub.tasks().is_cancelled() {
             return Err("the node is shutting down".into()); // The receipts were not waited for.
