@@ -24,6 +24,7 @@ pub enum MemberState {
 
 /// Whether a node can use the database of its application.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes gossip"))]
 pub(crate) enum DatabaseAccess {
     /// The node has no database, is of an earlier version, or has a trouble that may pass or concern all nodes.
     #[default]
@@ -34,6 +35,7 @@ pub(crate) enum DatabaseAccess {
     Lost,
 }
 
+#[cfg(feature = "node")]
 impl DatabaseAccess {
     fn read(name: Option<&str>) -> Self {
         [Self::Up, Self::Lost]
