@@ -2,6 +2,7 @@
 
 #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only Tower Control writes to it"))]
 mod audit;
+mod behind;
 #[cfg(any(feature = "nats", feature = "redis"))]
 mod bridges;
 mod builder;
@@ -20,6 +21,7 @@ mod operations;
 mod operator_requests;
 #[cfg(feature = "sqlx-0_9")]
 mod postgres;
+mod redirect;
 #[cfg(feature = "socketio")]
 mod socketio;
 mod start_error;

@@ -33,6 +33,10 @@ impl Connection {
             Ok(()) => Ok(CurrentCall::take_answer()),
             Err(error) => {
                 self.record_failure(call, error);
+                if error.kind() == FailureKind::NotBegun {
+                    let denial = Denial::new(RefusalCause::Database, error.cause().to_owned());
+                    self.record_dropped_push(call, &denial);
+                }
                 let CallError::Failed(failed) = error else { return result };
                 Err(failed.answer.to_refusal())
             }

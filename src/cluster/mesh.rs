@@ -11,7 +11,7 @@ mod certificates;
 mod connect;
 mod dead_connections;
 mod dials;
-mod hand_over;
+pub(super) mod hand_over;
 mod peers;
 mod run;
 

@@ -38,6 +38,8 @@ pub(crate) struct JoinStatus {
 pub(crate) enum Unfit {
     NoSeat,
     TooFewNodes,
+    /// It has returned to the cluster, and a peer is far ahead of it.
+    Behind,
     /// Its peers have the database, and it does not.
     #[cfg(feature = "sqlx-0_9")]
     NoDatabase,

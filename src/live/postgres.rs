@@ -119,9 +119,14 @@ impl Database {
     }
 
     /// Returns why this node lacks the database, or is too far from it to serve beside nodes that are not.
-    pub(crate) fn why_lacking(&self, now: Instant) -> Option<String> {
+    pub(crate) fn why_lacking(&self, has_near_peer: bool, now: Instant) -> Option<String> {
         let health = &self.connections.health;
-        health.why_lacking(now).or_else(|| health.why_distant())
+        let why_far = || if has_near_peer { health.why_slowed(now) } else { health.why_distant() };
+        health.why_lacking(now).or_else(why_far)
+    }
+
+    pub(crate) fn is_near(&self) -> bool {
+        self.connections.health.is_near()
     }
 
     /// Waits until the database answers again after a failure.

@@ -11,11 +11,12 @@ use futures_util::{FutureExt, future::join};
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tracing::{Span, error, info, warn};
 
-use super::{Inner, Node, SHUTDOWN_STEP};
+use super::{Inner, Node, SHUTDOWN_STEP, redirect};
 use crate::{
     base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
+    cluster::LONGEST_HAND_OVER,
     hub::HANDLER_TIME_LIMIT,
-    proto::{Close, CloseCode, Core, MemberState, Pace, Roster, wire::channels::Envelope},
+    proto::{Close, Core, MemberState, Pace, Roster, wire::channels::Envelope},
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -70,8 +71,10 @@ impl Node {
     /// default pace, it also waits for each running handler of an `App`, which is cancelled after 25 s.
     ///
     /// Under a licence, the node hands its seat on at once. If no other node serves, it waits as long for one that
-    /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients. With or without a licence, it
-    /// waits as long if all its peers are still catching up.
+    /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients.
+    ///
+    /// While all its peers are still catching up, the node serves on as before. At the default pace, the drain begins only
+    /// after that, or after ten minutes. At any other pace, that time is a part of the drain's.
     ///
     /// Without another node, the clients have nowhere to go, and what is not [stored](crate::Builder::store) is lost
     /// with this node. If its peers stay silent, [`ended`](Self::ended) reports that loss.
@@ -126,6 +129,7 @@ impl Node {
         if ended.is_cancelled() {
             return;
         }
+        let pace = self.await_host(pace, clock::now()).await;
         mesh.announce(|own| own.state = MemberState::Draining).await;
         let mut roster = mesh.roster();
         let all_announced = |roster: &Roster| {
@@ -139,9 +143,7 @@ impl Node {
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
         self.await_successor(drain_time_budget(pace)).await;
-        // A peer that is catching up would refuse the clients.
-        let has_host = hub.until_reported(|core| !core.has_only_newcomers());
-        let _ = timeout_at((began + drain_time_budget(pace)).into(), has_host).await;
+        self.await_host(pace, began).await; // The successor may have just started.
         // A peer that has just gone silent may be running, and the warning `alone` is about that.
         let is_only_node =
             roster.borrow().members().len() == 1 && !hub.read(|core| core.is_cut_off(clock::now()));
@@ -184,6 +186,29 @@ impl Node {
             let _ = timeout(ANSWER_TIMEOUT, connection_limit.open_requests.finished()).await;
         }
         self.shut_down(end).await;
+    }
+
+    /// Waits while all peers are catching up, because they would refuse the clients. Returns what is left of a `pace`
+    /// that `began` at some time. The default pace stays whole: its shutdown would wait as long, and serve nobody.
+    async fn await_host(&self, pace: Pace, began: Instant) -> Pace {
+        let Inner { hub, ended, .. } = &*self.inner;
+        if !hub.read(Core::has_only_newcomers) {
+            return pace;
+        }
+        info!("draining: keeping the clients until a peer has caught up");
+        let has_host =
+            ended.run_until_cancelled(hub.until_reported(|core| !core.has_only_newcomers()));
+        if pace == Pace::default() {
+            let _ = timeout(LONGEST_HAND_OVER, has_host).await;
+            return pace;
+        }
+        let spent = || clock::now() - began;
+        let _ = timeout(drain_time_budget(pace).saturating_sub(spent()), has_host).await;
+        match pace {
+            Pace::Grace(time) => Pace::Grace(time.saturating_sub(spent())),
+            Pace::Within(time) => Pace::Within(time.saturating_sub(spent())),
+            _ => pace,
+        }
     }
 
     /// Waits until the clients that were connected when the drain `began` have left, at most for `max_wait`.
@@ -304,13 +329,8 @@ fn drain_time_budget(pace: Pace) -> Duration {
 /// have a public URL.
 fn redirect_close(roster: &Roster, number: usize) -> Close {
     let is_host = |member: &&crate::Member| !member.this && member.state() == MemberState::Active;
-    let hosts = roster.members().iter().filter(is_host).filter_map(|member| member.url());
-    let hosts: Vec<_> = hosts.collect();
-    if hosts.is_empty() {
-        Close::new(CloseCode::GoingAway, "this node is draining: connect to another node")
-    } else {
-        Close::go_to(hosts[number % hosts.len()])
-    }
+    let hosts = roster.members().iter().filter(is_host);
+    redirect::close_for(number, hosts, "this node is draining: connect to another node")
 }
 
 /// How long a node that has failed waits for its connections and its store to be closed.

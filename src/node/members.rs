@@ -159,6 +159,7 @@ async fn watch(inner: Weak<Inner>) {
             core.has_members()
         });
         node.keep_minimum(&mut was_below).await;
+        node.yield_while_behind(&roster).await;
         drop(node);
         let is_lone = !has_members && roster.members().len() == 1;
         let pause = if is_lone { Duration::MAX } else { CHECK_EVERY };

@@ -9,12 +9,12 @@ use std::{
 use tokio::{sync::watch, task::yield_now, time::sleep};
 use tracing::{Span, info, warn};
 
-use super::{Inner, Node, jobs};
+use super::{Inner, Node, jobs, redirect};
 use crate::{
     base::clock,
     hub::{Hub, Unfit},
     live::postgres::{Database, Relay},
-    proto::{Close, CloseCode, DatabaseAccess, MemberState, Roster},
+    proto::{Close, DatabaseAccess, MemberState, Roster},
 };
 
 /// All versions must use this name.
@@ -51,31 +51,32 @@ impl Node {
     async fn check_database(&self, database: &Database, outage: &mut OwnOutage) {
         let Inner { hub, mesh, .. } = &*self.inner;
         let now = clock::now();
-        let lacking = database.why_lacking(now);
         let roster = mesh.roster().borrow().clone();
+        let lacking = database.why_lacking(roster.has_peer_near_database(), now);
         let peer_has_database = roster.peers_with_database().next().is_some();
         database.warn(hub.warnings(), peer_has_database, now);
         let was_lasting = outage.is_lasting();
         outage.handle_check(lacking.is_some() && peer_has_database, now);
         let access = match lacking {
-            None => DatabaseAccess::Up,
+            None if database.is_near() => DatabaseAccess::Near,
+            None => DatabaseAccess::Far,
             Some(_) if outage.is_lasting() => DatabaseAccess::Lost,
             Some(_) => DatabaseAccess::Unknown,
         };
         if mesh.announcement().database != access {
             mesh.announce(|own| own.database = access).await;
         }
-        if access == DatabaseAccess::Up && mesh.announcement().state == MemberState::Active {
+        if lacking.is_none() && mesh.announcement().state == MemberState::Active {
             adopt_stranded_calls(hub, &roster).await;
         }
 
         if outage.is_lasting() != was_lasting {
             // Anybody can read this in the health check, so it does not quote the error.
-            let why = "this node cannot use the database, and other nodes can";
+            let why = "other nodes reach the database, and this one cannot, or only slowly";
             let lasting = outage.is_lasting().then(|| why.to_owned());
             hub.join_status().set_unfit(Unfit::NoDatabase, lasting);
             if outage.is_lasting() {
-                warn!(error = lacking, "{why}: sending its clients to them");
+                warn!(error = lacking, "{why}: sending its clients away");
             } else {
                 info!("this node accepts clients again");
             }
@@ -131,13 +132,8 @@ async fn adopt_stranded_calls(hub: &Hub, roster: &Roster) {
 
 /// Returns the close frame for client `number`. Its target rotates through the nodes that have the database.
 fn redirect_close(roster: &Roster, number: usize) -> Close {
-    let urls = Vec::from_iter(roster.peers_with_database().filter_map(|member| member.url()));
-    match urls.get(number % urls.len().max(1)) {
-        Some(url) => Close::go_to(url),
-        None => {
-            Close::new(CloseCode::GoingAway, "this node has no database: connect to another node")
-        }
-    }
+    let reason = "this node has no database: connect to another node";
+    redirect::close_for(number, roster.peers_with_database(), reason)
 }
 
 /// The time for which a node has lacked the database while a peer had it.

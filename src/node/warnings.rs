@@ -32,11 +32,11 @@ const OVERLOAD: &str = "overload";
 const STALLED_BY_CATCH_UP: &str = "calls wait for a copy on another node, which is still catching up: \
     look at the network to that node, or stop it";
 
-/// For how long a node may serve without what its peers did while they were apart, before it warns.
+/// For how long a node may lack what its peers did while they were apart, before it warns.
 const BEHIND_FOR: Duration = Duration::from_secs(10);
 
-const BEHIND: &str = "this node still lacks what its peers did while it was cut off, so its clients may see old \
-    data: look at the network to it";
+const BEHIND: &str =
+    "this node still lacks what its peers did while it was cut off: look at the network to it";
 
 /// Returns the kinds of all possible warnings.
 #[cfg(feature = "control")]
@@ -119,8 +119,7 @@ fn conditions(hub: &Hub, settings: MemberSettings) -> impl Iterator<Item = (&'st
         .then(|| STALLED_BY_CATCH_UP.to_owned())
         .or_else(|| overload(hub.load().figures()));
     let of_load = of_load.map(|message| (OVERLOAD, message));
-    let is_behind =
-        hub.why_starting().is_none() && hub.read(|core| core.lacks_backlog_for(BEHIND_FOR, now));
+    let is_behind = hub.has_caught_up() && hub.read(|core| core.lacks_backlog_for(BEHIND_FOR, now));
     let of_backlog = is_behind.then(|| (Incident::CatchingUp.texts().0, BEHIND.to_owned()));
     let of_maps = hub.read(|core| core.replica().maps().nearly_full());
     let of_maps =

@@ -15,7 +15,7 @@ pub struct RefusalCount {
     pub action: String,
     /// The cause: `authentication`, `expired`, `guard`, `guard_failed`, `subscription`, `read_only`, `ready`,
     /// `ready_without_session`, `message_rate`, `byte_rate`, `session_rate`, `topic_rate`, `sessions`, `topics`,
-    /// `memory`, or `handler`.
+    /// `memory`, `pages`, `unready`, `database`, or `handler`.
     pub cause: String,
     /// How often.
     pub total: u64,

@@ -102,8 +102,8 @@ impl Reader<'_> {
         let checked = if gate.reads().has_room(self.user) {
             gate.limiter().check(self.bucket_owner(hub), clock::now())
         } else {
-            Err(Denial::for_now(
-                RefusalCause::Memory,
+            Err(Denial::for_a_second(
+                RefusalCause::Pages,
                 "too many pages are on their way; try again later",
             ))
         };

@@ -131,6 +131,33 @@ async fn serve_with_stream(node: &Node) -> SocketAddr {
     http
 }
 
+#[tokio::test]
+async fn a_page_that_lacks_memory_is_soon_asked_for_again_and_blames_no_setting() {
+    use hyper::service::Service;
+
+    let node = site(&Place::new("pages")).start().await.unwrap();
+    fill(&node, "/room/large", 1_000, 500).await;
+    let target = "/room/large?user=eve&X-Atmosphere-Transport=streaming&X-atmo-protocol=true\
+                  &X-Atmosphere-Framework=5.0.45&X-Atmosphere-tracking-id=0";
+    let session = Stream::open(serve(&node), target, &[]).await;
+    let id = session.id();
+    let history =
+        format!("/room/large?user=eve&X-Exosphere-History=1000&X-Atmosphere-tracking-id={id}");
+    let mut unread = Vec::new();
+
+    let refused = loop {
+        let request = http::Request::get(&history).header("host", "localhost");
+        let response = node.service().call(request.body(String::new()).unwrap()).await.unwrap();
+        if response.status() != 200 {
+            break response;
+        }
+        unread.push(response);
+    };
+
+    assert_eq!(refused.headers()["retry-after"], "1");
+    assert_eq!(node.report().recent_refusals[0].cause, "pages");
+}
+
 mod long {
     use super::*;
 

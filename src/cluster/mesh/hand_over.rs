@@ -17,7 +17,7 @@ const PROGRESS_BYTES: u64 = 48 << 10;
 /// How many steps a hand-over that has made progress may stall: a link may be down, or the peer may be restoring.
 const MAX_STALLED_STEPS: u32 = 2;
 
-const LONGEST_HAND_OVER: Duration = Duration::from_secs(600);
+pub(crate) const LONGEST_HAND_OVER: Duration = Duration::from_secs(600);
 
 impl Mesh {
     /// Stops accepting new work, and waits until the peers have all of this node's operations. Checks for progress

@@ -62,6 +62,12 @@ pub(crate) enum Cause {
     Sessions,
     Topics,
     Memory,
+    /// The pages of history and the states that are on their way to clients fill their memory.
+    Pages,
+    /// The node is catching up, or leaves its clients to other nodes.
+    Unready,
+    /// A call has waited too long for its topics or a connection.
+    Database,
     /// The handler has ended the session.
     Handler,
 }
@@ -151,7 +157,12 @@ impl Denial {
 
     /// Creates the answer of a node that is catching up. The client should soon try another one.
     pub(crate) fn of_catching_up(reason: String) -> Self {
-        let mut denial = Self::for_now(Cause::Memory, reason);
+        Self::for_a_second(Cause::Unready, reason)
+    }
+
+    /// Creates a refusal whose cause passes soon.
+    pub(crate) fn for_a_second(cause: Cause, reason: impl Into<Cow<'static, str>>) -> Self {
+        let mut denial = Self::for_now(cause, reason);
         denial.0.retry_after = Some(Duration::from_secs(1));
         denial
     }
@@ -342,6 +353,9 @@ impl Cause {
             Self::Sessions => "sessions",
             Self::Topics => "topics",
             Self::Memory => "memory",
+            Self::Pages => "pages",
+            Self::Unready => "unready",
+            Self::Database => "database",
             Self::Handler => "handler",
         }
     }
@@ -370,7 +384,9 @@ impl Cause {
             | Self::Handler
             | Self::ReadOnly
             | Self::Ready
-            | Self::Subscription => None,
+            | Self::Subscription
+            | Self::Unready
+            | Self::Database => None,
             Self::GuardFailed => Some("the guard must answer in time, and without an error"),
             Self::ReadyWithoutSession => Some(
                 "a client without a session must pass the handler's `ready`; to let a backend post, \
@@ -383,6 +399,9 @@ impl Cause {
             Self::Sessions => Some("raise `Limits::sessions` on all nodes"),
             Self::Topics => Some("raise `Limits::topics` on all nodes"),
             Self::Memory => Some("raise `Limits::posted_bytes` or `Limits::partial_bytes`"),
+            Self::Pages => Some(
+                "it asks again soon. If that lasts, load smaller states or pages, or add nodes",
+            ),
         }
     }
 }

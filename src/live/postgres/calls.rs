@@ -15,7 +15,7 @@ use super::{
     tx::{Purpose, Tx},
 };
 use crate::{
-    api::{session::ClusterHandle, users::User},
+    api::{handler::NOT_HANDLED, session::ClusterHandle, users::User},
     base::clock,
     hub::CurrentCall,
     id::TopicName,
@@ -24,11 +24,11 @@ use crate::{
         functions::CallReason,
         transactions::{CallAnswer, TransactionalCall},
     },
-    proto::{Backoff, HandlerRun, Recipients},
+    proto::{Backoff, Close, CloseCode, FailedCall, FailureKind, HandlerRun, Recipients},
 };
 
-/// For how long a call waits for its topics and a connection. A handler is cancelled after 25 s in all.
-const BEGIN_WITHIN: Duration = Duration::from_secs(20);
+/// For how long a call or a query waits for its turn and a connection. A handler is cancelled after 25 s in all.
+pub(super) const BEGIN_WITHIN: Duration = Duration::from_secs(20);
 
 /// The pauses between the tries to lock a topic that a transaction elsewhere holds.
 const LOCK_BACKOFF: Backoff = Backoff::from_millis(10, 500);
@@ -43,7 +43,7 @@ impl Database {
             let asked_at = clock::now();
             let begun = timeout(BEGIN_WITHIN, self.begin_in_turn(&record, &topics)).await;
             CurrentCall::with_tally(|tally| tally.add_blocked(clock::now() - asked_at));
-            let (_turns, begun) = begun.map_err(|_| self.why_waiting())?;
+            let (_turns, begun) = begun.map_err(|_| self.not_begun())?;
             let mut lease = match begun {
                 Err(error) if has_code(&error, IS_REPEAT) => {
                     let first = record.look_up(&self.connections).await?;
@@ -117,8 +117,16 @@ impl Database {
         }
     }
 
-    /// Says why a run has not begun. It may wait for the commit of an earlier run, on any node.
-    fn why_waiting(&self) -> String {
+    /// Returns the failure of a call that has not begun. It may wait for the commit of an earlier run, on any node.
+    fn not_begun(&self) -> Close {
+        let cause =
+            format!("{}. If it has run before, that run may still commit", self.why_waiting());
+        let failed = FailedCall::new(CloseCode::Internal, NOT_HANDLED, &cause);
+        failed.with_kind(FailureKind::NotBegun).into()
+    }
+
+    /// Says why a call or a query has not begun in time.
+    pub(super) fn why_waiting(&self) -> String {
         let warning = self.connections.health.warning(clock::now());
         let cause = warning.map_or_else(String::new, |(trouble, detailed)| {
             let (problem, advice) = trouble.texts();
@@ -128,9 +136,7 @@ impl Database {
                 if trouble == Trouble::Topic { advice } else { &detailed }
             )
         });
-        format!(
-            "it has waited {BEGIN_WITHIN:?} for the database{cause}. If it has run before, that run may still commit"
-        )
+        format!("it has waited {BEGIN_WITHIN:?} for the database{cause}")
     }
 
     /// Does what has waited for a call's commit. Ignores errors, because nothing may fail a committed call.

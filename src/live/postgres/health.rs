@@ -11,6 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
+use super::sql::is_timeout;
 use crate::base::clock;
 
 /// After how long without an answer the node lacks the database. The line asks twice a second.
@@ -23,6 +24,12 @@ const DISTANT_FROM: Duration = Duration::from_millis(300);
 
 /// From which round trip the way to the database explains why work piles up.
 const NOTABLE_FROM: Duration = Duration::from_millis(100);
+
+/// For how long work must keep meeting long waits, to count as piling up.
+const PILES_UP_AFTER: Duration = Duration::from_secs(2);
+
+/// For how long a pile counts. A node that has given its clients away has none, but would get one again with them.
+const PILE_COUNTS_FOR: Duration = Duration::from_secs(60);
 
 /// For how long a trouble may last without a warning. A restart of the database takes less.
 const WARN_AFTER: Duration = Duration::from_secs(5);
@@ -105,6 +112,11 @@ struct State {
     error: Option<String>,
     /// How long the line's last check has taken.
     round_trip: Duration,
+    /// Whether the line has timed out since then. Other connections may still get their slow answers.
+    has_timed_out: bool,
+    is_near: bool,
+    /// When work last piled up while the round trip was notable.
+    piled_up_at: Option<Instant>,
     /// Whether the line's last check could only read. The answers to reads say nothing about that.
     is_read_only: bool,
     troubles: BTreeMap<Trouble, Spell>,
@@ -123,6 +135,9 @@ impl Health {
             answered_at: now,
             error: None,
             round_trip: Duration::ZERO,
+            has_timed_out: false,
+            is_near: false,
+            piled_up_at: None,
             is_read_only: false,
             troubles: BTreeMap::new(),
         }))
@@ -136,7 +151,12 @@ impl Health {
 
     pub(super) fn handle_check(&self, began: Instant, now: Instant) {
         self.handle_answer(now);
-        self.0.lock().round_trip = now.saturating_duration_since(began);
+        let mut state = self.0.lock();
+        state.round_trip = now.saturating_duration_since(began);
+        state.has_timed_out = false;
+        // The gap keeps a node near the limit from telling its peers something new with each check.
+        state.is_near =
+            state.round_trip < if state.is_near { NOTABLE_FROM } else { NOTABLE_FROM / 2 };
     }
 
     pub(super) fn set_read_only(&self, is_read_only: bool) {
@@ -144,7 +164,9 @@ impl Health {
     }
 
     pub(super) fn handle_error(&self, error: &sqlx::Error) {
-        self.0.lock().error = Some(error.to_string());
+        let mut state = self.0.lock();
+        state.error = Some(error.to_string());
+        state.has_timed_out |= is_timeout(error);
     }
 
     pub(super) fn handle_trouble(&self, trouble: Trouble, detail: Option<&str>, now: Instant) {
@@ -152,6 +174,12 @@ impl Health {
         let earlier = state.troubles.get(&trouble).filter(|spell| !spell.is_over(now));
         let first = earlier.map_or(now, |spell| spell.first);
         state.troubles.insert(trouble, Spell { first, last: now, detail: detail.map(Into::into) });
+        if matches!(trouble, Trouble::Topic | Trouble::Pool | Trouble::Queries)
+            && now >= first + PILES_UP_AFTER
+            && state.round_trip >= NOTABLE_FROM
+        {
+            state.piled_up_at = Some(now);
+        }
     }
 
     /// Counts a wait that began at `since` as `trouble`, once it is long.
@@ -192,14 +220,17 @@ impl Health {
         Some(self.0.lock().error.clone().unwrap_or_else(|| "it does not answer".to_owned()))
     }
 
+    pub(super) fn is_near(&self) -> bool {
+        self.0.lock().is_near
+    }
+
     pub(super) fn why_distant(&self) -> Option<String> {
         self.describe_round_trip_from(DISTANT_FROM)
     }
 
     /// Returns how slow the way to the database is, if that makes the node distant, or explains why work piles up.
     pub(super) fn why_slowed(&self, now: Instant) -> Option<String> {
-        let piles = [Trouble::Topic, Trouble::Pool, Trouble::Queries];
-        let has_pile = piles.into_iter().any(|trouble| self.has(trouble, now));
+        let has_pile = self.0.lock().piled_up_at.is_some_and(|at| now < at + PILE_COUNTS_FOR);
         self.describe_round_trip_from(if has_pile { NOTABLE_FROM } else { DISTANT_FROM })
     }
 
@@ -221,7 +252,10 @@ impl Health {
     }
 
     fn describe_round_trip_from(&self, least: Duration) -> Option<String> {
-        let round_trip = self.0.lock().round_trip;
+        let State { round_trip, has_timed_out, .. } = *self.0.lock();
+        if has_timed_out {
+            return Some("a check has timed out".to_owned());
+        }
         (round_trip >= least).then(|| format!("a round trip takes {round_trip:.1?}"))
     }
 }
@@ -244,6 +278,17 @@ mod tests {
             health.handle_wait(Trouble::Topic, "/a", since, since + LONG_WAIT / 2);
             assert_eq!(health.warning(since), None);
         }
+    }
+
+    #[test]
+    fn a_line_that_times_out_is_distant_although_other_connections_get_answers() {
+        let start = clock::now();
+        let health = Health::new(start);
+        health.handle_error(&super::super::sql::timed_out("it does not answer"));
+        health.handle_answer(start);
+        assert!(health.why_distant().is_some());
+        health.handle_check(start, start);
+        assert_eq!(health.why_distant(), None);
     }
 
     #[test]

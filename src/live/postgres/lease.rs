@@ -205,6 +205,8 @@ impl Drop for Lease {
             connections.watchlist.give_up(mark);
         }
         self.connections.spawn(async move {
+            // This frees its topics a round trip before the socket's end would.
+            PgTransactionManager::start_rollback(&mut held.connection);
             let _ = unless(&gone, held.connection.ping()).await;
             connections.watchlist.remove(mark);
             drop((held, permit, query_permits));

@@ -2,10 +2,14 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::timeout,
+};
 
 use super::{
     Database,
+    calls::BEGIN_WITHIN,
     health::Trouble,
     lease::Lease,
     read_version,
@@ -70,7 +74,8 @@ impl Database {
         });
         let turn =
             async { (users.wait(session.principal().cloned()).await, acquire(queries).await) };
-        let (_turn, permit) = self.connections.health.wait(Trouble::Queries, None, turn).await;
+        let turn = self.connections.health.wait(Trouble::Queries, None, turn);
+        let (_turn, permit) = timeout(BEGIN_WITHIN, turn).await.map_err(|_| self.why_waiting())?;
         let permits = vec![permit, self.acquire_read_permit().await];
         let mut lease = self.begin_snapshot().await?;
         drop(counting);

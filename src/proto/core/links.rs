@@ -52,6 +52,7 @@ impl Core {
         if let Some(peer) = self.peers.get_mut(peer) {
             peer.had_operations_before_us =
                 *self.replica.known() == Position::new() && peer.have != Position::new();
+            peer.own_backlog = self.sync.startup.is_done().then(|| self.replica.applied().clone());
         }
         self.announce_needs();
         self.peers.push_control(peer, Encoded::answers_queries());
@@ -260,6 +261,18 @@ impl Core {
             linked_at.is_some_and(|since| now >= since + patience)
         };
         self.sync.lacked_backlogs(&self.peers.liveness, &self.replica).any(is_old)
+    }
+
+    /// Returns the peers that are ahead of this node, each with the start of its link. Such a peer has all that this
+    /// node had then, and this node lacks a part of what the peer had. So two nodes are never ahead of each other.
+    #[cfg(feature = "node")]
+    pub(crate) fn peers_ahead(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        self.sync.lacked_backlogs(&self.peers.liveness, &self.replica).filter_map(|node| {
+            let peer = self.peers.get(node)?;
+            let mut own_backlog = peer.own_backlog.clone()?;
+            self.replica.strip(&mut own_backlog);
+            peer.have.includes(&own_backlog).then_some((node, peer.linked_at?))
+        })
     }
 
     /// Returns whether every linked peer has stored this node's whole journal, and the other journals up to

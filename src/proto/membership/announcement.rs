@@ -29,8 +29,10 @@ pub(crate) enum DatabaseAccess {
     /// The node has no database, is of an earlier version, or has a trouble that may pass or concern all nodes.
     #[default]
     Unknown,
-    /// The database answers it.
-    Up,
+    /// The database answers it quickly.
+    Near,
+    /// The database answers it, but no faster than a node whose work piles up.
+    Far,
     /// It has lost the database while a peer had it, and leaves its work to such peers.
     Lost,
 }
@@ -38,7 +40,7 @@ pub(crate) enum DatabaseAccess {
 #[cfg(feature = "node")]
 impl DatabaseAccess {
     fn read(name: Option<&str>) -> Self {
-        [Self::Up, Self::Lost]
+        [Self::Near, Self::Far, Self::Lost]
             .into_iter()
             .find(|access| Some(access.name()) == name)
             .unwrap_or_default()
@@ -47,7 +49,8 @@ impl DatabaseAccess {
     fn name(self) -> &'static str {
         match self {
             Self::Unknown => "",
-            Self::Up => "up",
+            Self::Near => "near",
+            Self::Far => "far",
             Self::Lost => "lost",
         }
     }

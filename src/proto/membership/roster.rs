@@ -59,6 +59,12 @@ impl Member {
         self.announcement().records_itself
     }
 
+    /// Returns whether the node leaves its work to those with a database.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_lost_database(&self) -> bool {
+        self.announcement().database == DatabaseAccess::Lost
+    }
+
     /// Returns the node's state.
     pub fn state(&self) -> MemberState {
         self.announcement().state
@@ -142,19 +148,28 @@ impl Roster {
         others.flat_map(|catalog| catalog.patterns_with(part)).collect()
     }
 
+    /// Returns whether another active node is near its database.
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn has_peer_near_database(&self) -> bool {
+        self.peers_with_database()
+            .any(|member| member.announcement().database == DatabaseAccess::Near)
+    }
+
     /// Returns the other active nodes whose database answers them.
     #[cfg(feature = "sqlx-0_9")]
     pub(crate) fn peers_with_database(&self) -> impl Iterator<Item = &Member> {
         let peers =
             self.0.iter().filter(|member| !member.this && member.state() == MemberState::Active);
-        peers.filter(|member| member.announcement().database == DatabaseAccess::Up)
+        peers.filter(|member| {
+            matches!(member.announcement().database, DatabaseAccess::Near | DatabaseAccess::Far)
+        })
     }
 
     /// Returns the other nodes that leave their work to those with a database.
     #[cfg(feature = "sqlx-0_9")]
     pub(crate) fn peers_that_lost_database(&self) -> impl Iterator<Item = &Member> {
         let peers = self.0.iter().filter(|member| !member.this);
-        peers.filter(|member| member.announcement().database == DatabaseAccess::Lost)
+        peers.filter(|member| member.has_lost_database())
     }
 
     /// Returns the newest version of the protocol that all nodes speak. While a cluster is upgraded

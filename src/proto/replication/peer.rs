@@ -64,6 +64,8 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) linked: bool,
     /// When that link began.
     pub(in crate::proto) linked_at: Option<Instant>,
+    /// What this node had applied then, unless it was still starting.
+    pub(in crate::proto) own_backlog: Option<Position>,
     /// True if the peer had operations when the link began, and this node had none. Then the peer is not new, and needs
     /// no snapshot from this node.
     pub(in crate::proto) had_operations_before_us: bool,

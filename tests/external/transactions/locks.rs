@@ -10,7 +10,7 @@ use super::{
     ADDED, Site, connect, until_true,
     weak::{honest, list},
 };
-use crate::support::{meet, now, post};
+use crate::support::{meet, now, post, until};
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
@@ -91,6 +91,47 @@ async fn calls_that_wait_for_topics_leave_the_pool_to_others_in_time() {
         40
     );
     honest::calms_down(&node.tower.node).await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_call_that_never_gets_its_topic_counts_as_lost_once_its_client_has_left() {
+    let site = Site::new().await;
+    let node = site.wire(4, list()).await;
+    let job = site.server.answers().await;
+    job.batch_execute("BEGIN; SELECT exosphere.lock('/list/1')").await.unwrap();
+    let ana = connect(&node.tower, "ana").await;
+    let list = ana.subscribe("/list/1").await.unwrap();
+    let leaving = async {
+        honest::names(&node.tower.node, "/list/1").await;
+        ana.close().await;
+    };
+
+    let _ = tokio::join!(list.call::<Value>("add", "tea"), leaving);
+
+    let refusals = || node.tower.node.report().refusals;
+    until("the loss is counted", || !refusals().is_empty()).await;
+    let counted = refusals().remove(0);
+    assert_eq!((&*counted.action, &*counted.cause, counted.total), ("lost", "database", 1));
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_query_that_never_gets_its_turn_does_not_blame_its_handler() {
+    let slow = async |mut tx: Tx| {
+        for _ in 0..22 {
+            sqlx::raw_sql("SELECT pg_sleep(1)").execute(&mut *tx).await?;
+        }
+        Ok(())
+    };
+    let site = Site::new().await;
+    let node = site.wire(4, list().query("slow", slow)).await;
+    let ask = || post(node.tower.http, "/list/1?user=ana", br#"["slow"]"#);
+
+    tokio::join!(ask(), ask());
+
+    let failures = node.tower.get("/api/v1/calls/failed").await.to_string();
+    assert!(failures.contains("it has waited 20s for the database"), "{failures}");
 }
 
 #[tokio::test]

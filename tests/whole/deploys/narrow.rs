@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use exosphere::{Level, client::Client};
+use exosphere::{Level, Pace, client::Client};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -123,7 +123,7 @@ fn the_death_of_the_writer_stalls_neither_its_clients_nor_the_catch_up() {
 
 #[cfg(feature = "control")]
 #[test]
-fn a_backend_can_publish_while_the_only_peer_catches_up() {
+fn a_backend_can_publish_while_the_only_peer_catches_up_also_during_a_drain() {
     use exosphere::{Control, Role};
     use hyper::service::Service;
 
@@ -133,22 +133,31 @@ fn a_backend_can_publish_while_the_only_peer_catches_up() {
         let control = Control::new().token("ops", Role::Admin, &token);
         let api = cluster.node(0).control_service("/", control).unwrap();
         until("the nodes have met", LONGEST_WAIT, || cluster.sees(0).len() == 2).await;
-        let request = http::Request::post("/api/v1/publish")
-            .header("host", "localhost")
-            .header("authorization", format!("Bearer {token}"))
-            .header("content-type", "application/json")
-            .body(r#"{"topic":"/kept/0","event":"said","data":1}"#.to_owned());
+        let publishing = async {
+            for _ in 0..10 {
+                let request = http::Request::post("/api/v1/publish")
+                    .header("host", "localhost")
+                    .header("authorization", format!("Bearer {token}"))
+                    .header("content-type", "application/json")
+                    .body(r#"{"topic":"/kept/0","event":"said","data":1}"#.to_owned());
+                assert_eq!(api.call(request.unwrap()).await.unwrap().status(), 200);
+                sleep(SECOND).await;
+            }
+        };
+        let draining = async {
+            sleep(4 * SECOND).await;
+            cluster.drain(0).await;
+        };
 
-        let response = api.call(request.unwrap()).await.unwrap();
-
-        assert_eq!(response.status(), 200);
+        tokio::join!(publishing, draining);
     });
 }
 
 #[test]
 fn the_only_ready_node_keeps_its_clients_until_the_new_one_has_caught_up() {
     simulate_isolated(6, async |dice| {
-        let cluster = joining(1, Source::Snapshot, MEGABIT, dice).await;
+        // The transfer takes longer than the pace of the drain.
+        let cluster = joining(1, Source::Snapshot, MEGABIT / 3, dice).await;
         let client = site::connect(&cluster, 0, CancellationToken::new).await;
         let pushing = async {
             while cluster.node(NEW).report().member.sessions == 0 {
@@ -166,7 +175,58 @@ fn the_only_ready_node_keeps_its_clients_until_the_new_one_has_caught_up() {
 }
 
 #[test]
-fn a_node_that_returns_warns_while_it_serves_without_the_data_of_its_peers() {
+fn a_drain_with_a_pace_of_its_own_waits_for_a_new_node_only_within_that() {
+    simulate_isolated(9, async |dice| {
+        let cluster = joining(1, Source::Snapshot, MEGABIT / 3, dice).await;
+        until("the nodes have met", LONGEST_WAIT, || cluster.sees(0).len() == 2).await;
+        let node = cluster.node(0);
+        let refusing = async {
+            while site::get(&node, "/healthz").await.0 == 200 {
+                sleep(SECOND / 10).await;
+            }
+        };
+
+        let draining = node.drain(Pace::Within(5 * SECOND));
+        let (refused, ()) = tokio::join!(timeout(7 * SECOND, refusing), draining);
+
+        refused.expect("the node still takes clients");
+    });
+}
+
+/// Goal: the peers have adopted the sessions, so the node could run their calls only after its catch-up.
+#[test]
+fn a_node_that_returns_leaves_its_clients_to_peers_until_it_has_caught_up() {
+    simulate_isolated(10, async |dice| {
+        let cluster = joining(2, Source::Journal, 100 * MEGABIT, dice).await;
+        until_ready(&cluster.node(NEW)).await;
+        let busy = site::connect(&cluster, NEW, CancellationToken::new).await;
+        sleep(10 * SECOND).await; // In virtual time, until its start is over.
+        let (session, owner) = (busy.session(), cluster.node(NEW).id());
+        cluster.net.split(&[0, 1], &[NEW]);
+        publish_data(&cluster, 0).await;
+        let is_adopted =
+            || cluster.node(0).look(|core| core.replica().owner(session)) != Some(owner);
+        until("a peer has adopted the session", 15 * SECOND, is_adopted).await;
+        cluster.net.set_downlink(NEW, MEGABIT / 2);
+        cluster.net.heal();
+        let health = async |machine| site::get(&cluster.node(machine), "/healthz").await.0;
+
+        let mut was_unready = false;
+        for _ in 0..transfer_time(MEGABIT / 2).as_secs() {
+            timeout(2 * LONGEST_WAIT, busy.push("x")).await.expect("a push has waited").unwrap();
+            assert_eq!([health(0).await, health(1).await], [200; 2]);
+            was_unready |= health(NEW).await == 503;
+            sleep(SECOND).await;
+        }
+
+        timeout(15 * SECOND, until_ready(&cluster.node(NEW))).await.expect("it stays unready");
+        sleep(10 * SECOND).await; // In virtual time, for the news that the session has ended.
+        assert_eq!((busy.session(), was_unready), (session, true));
+    });
+}
+
+#[test]
+fn a_node_that_returns_warns_while_it_lacks_the_data_of_its_peers() {
     simulate_isolated(7, async |dice| {
         let cluster = joining(1, Source::Journal, 100 * MEGABIT, dice).await;
         until_ready(&cluster.node(NEW)).await;

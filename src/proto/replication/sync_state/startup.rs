@@ -131,9 +131,13 @@ impl Startup {
         matches!(self.state, State::Behind(_))
     }
 
+    pub(in crate::proto) fn is_done(&self) -> bool {
+        matches!(self.state, State::Done)
+    }
+
     /// Returns whether the node waits for operations, or for further nodes.
     pub(super) fn is_waiting(&self) -> bool {
-        self.is_behind() || self.is_too_small && !matches!(self.state, State::Done)
+        self.is_behind() || self.is_too_small && !self.is_done()
     }
 }
 

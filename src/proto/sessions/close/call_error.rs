@@ -40,6 +40,9 @@ pub(crate) enum FailureKind {
     Retry,
     /// It answers, and reports that all of its topics are in use.
     TopicLimit,
+    /// It answers, and counts the call as dropped: its transaction has never begun.
+    #[cfg_attr(not(feature = "sqlx-0_9"), allow(dead_code, reason = "only `Tx` begins one"))]
+    NotBegun,
 }
 
 /// The rest of a [`FailedCall`], while a [`Close`] carries it.

@@ -195,6 +195,28 @@ async fn a_node_says_why_the_queries_of_one_user_pile_up() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn a_node_whose_work_piles_up_on_its_way_to_the_database_yields_only_to_a_near_one() {
+    let with_peer_at = async |peer_millis, status| {
+        let site = Site::new().await;
+        let (nodes, _ana, list) = with_one_distant(&site, Duration::from_millis(100)).await;
+        nodes[1].cable.delay(Duration::from_millis(peer_millis));
+        let health = async |at: usize| get(nodes[at].tower.http, "/healthz").await.status;
+
+        // One user's queries run one at a time here, and each takes over a second.
+        let answers = join_all((0..9).map(|_| list.query::<()>("chat", 5))).await;
+
+        assert!(answers.iter().all(std::result::Result::is_ok), "{answers:?}");
+        assert_eq!([health(0).await, health(1).await], [status, 200]);
+        honest::names(&nodes[0].tower.node, "the way to the database is slow").await;
+        nodes[0].cable.delay(Duration::ZERO);
+        honest::calms_down(&nodes[0].tower.node).await;
+        assert_eq!(health(0).await, 200);
+    };
+    tokio::join!(with_peer_at(0, 503), with_peer_at(100, 200));
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_distant_node_ends_its_queries_so_that_clients_ask_another() {
     let site = Site::new().await;
     let (nodes, ana, _) = with_one_distant(&site, Duration::from_millis(500)).await;
