@@ -129,7 +129,8 @@ impl Node {
         if ended.is_cancelled() {
             return;
         }
-        let pace = self.await_host(pace, clock::now()).await;
+        let host_deadline = clock::now() + host_patience(pace);
+        let pace = pace_after(pace, self.await_host(host_deadline).await);
         mesh.announce(|own| own.state = MemberState::Draining).await;
         let mut roster = mesh.roster();
         let all_announced = |roster: &Roster| {
@@ -143,7 +144,7 @@ impl Node {
         self.inner.grpc.set_serving(false).await;
         let began = clock::now();
         self.await_successor(drain_time_budget(pace)).await;
-        self.await_host(pace, began).await; // The successor may have just started.
+        self.await_host(host_deadline).await; // The successor may have just started.
         // A peer that has just gone silent may be running, and the warning `alone` is about that.
         let is_only_node =
             roster.borrow().members().len() == 1 && !hub.read(|core| core.is_cut_off(clock::now()));
@@ -188,27 +189,18 @@ impl Node {
         self.shut_down(end).await;
     }
 
-    /// Waits while all peers are catching up, because they would refuse the clients. Returns what is left of a `pace`
-    /// that `began` at some time. The default pace stays whole: its shutdown would wait as long, and serve nobody.
-    async fn await_host(&self, pace: Pace, began: Instant) -> Pace {
+    /// Waits while all peers are catching up, because they would refuse the clients, but only until `end`. Returns how
+    /// long that took.
+    async fn await_host(&self, end: Instant) -> Duration {
         let Inner { hub, ended, .. } = &*self.inner;
         if !hub.read(Core::has_only_newcomers) {
-            return pace;
+            return Duration::ZERO;
         }
         info!("draining: keeping the clients until a peer has caught up");
-        let has_host =
-            ended.run_until_cancelled(hub.until_reported(|core| !core.has_only_newcomers()));
-        if pace == Pace::default() {
-            let _ = timeout(LONGEST_HAND_OVER, has_host).await;
-            return pace;
-        }
-        let spent = || clock::now() - began;
-        let _ = timeout(drain_time_budget(pace).saturating_sub(spent()), has_host).await;
-        match pace {
-            Pace::Grace(time) => Pace::Grace(time.saturating_sub(spent())),
-            Pace::Within(time) => Pace::Within(time.saturating_sub(spent())),
-            _ => pace,
-        }
+        let began = clock::now();
+        let has_host = hub.until_reported(|core| !core.has_only_newcomers());
+        let _ = timeout_at(end.into(), ended.run_until_cancelled(has_host)).await;
+        clock::now() - began
     }
 
     /// Waits until the clients that were connected when the drain `began` have left, at most for `max_wait`.
@@ -322,6 +314,24 @@ fn drain_time_budget(pace: Pace) -> Duration {
         Pace::Grace(time) => time / 6 * 5, // The rest is for the hand-over.
         Pace::Within(time) => time,
         _ => drain_time_budget(Pace::default()),
+    }
+}
+
+/// Returns how long a drain waits for a peer to catch up. Its shutdown would wait as long anyway, and serve nobody. But
+/// a pace other than the default may be all the time that a supervisor gives.
+fn host_patience(pace: Pace) -> Duration {
+    if pace == Pace::default() {
+        return LONGEST_HAND_OVER;
+    }
+    drain_time_budget(pace).min(LONGEST_HAND_OVER)
+}
+
+/// Returns what is left of a pace after the drain has `waited` for a peer.
+fn pace_after(pace: Pace, waited: Duration) -> Pace {
+    match pace {
+        Pace::Grace(time) if pace != Pace::default() => Pace::Grace(time.saturating_sub(waited)),
+        Pace::Within(time) => Pace::Within(time.saturating_sub(waited)),
+        _ => pace,
     }
 }
 

@@ -6,7 +6,7 @@ use std::{num::NonZeroU32, time::Duration};
 ///
 /// Each client costs its new node a handshake, so the other nodes must be able to bear the burst.
 /// Defaults to [`Grace`](Self::Grace) of 20 s. Only at that pace, a drain also waits for each running handler of an
-/// `App`, which may take 25 s.
+/// `App`, which may take 25 s, and begins only once a peer has caught up.
 ///
 /// # Examples
 ///
