@@ -7,7 +7,10 @@
 use std::time::Instant;
 
 use super::{Core, Restoration};
-use crate::proto::{duties::sweep_timer::SWEEP_SOON, tools::deadlines::earlier};
+use crate::{
+    id::SessionId,
+    proto::{Detachment, Presence, duties::sweep_timer::SWEEP_SOON, tools::deadlines::earlier},
+};
 
 impl Core {
     /// Returns when [`handle_timeout`](Self::handle_timeout) is due.
@@ -24,15 +27,11 @@ impl Core {
         }
     }
 
-    /// Closes up to `at_once` sessions whose deadlines have passed. A node that has lost most of its peers extends the
-    /// deadlines instead, because the clients may be on the other side of a partition. Sessions that the application has
-    /// ended get no extension.
+    /// Closes up to `at_once` sessions whose deadlines have passed, or extends the deadlines of those that are spared.
     fn expire_sessions(&mut self, now: Instant) {
         for _ in 0..self.limits.at_once.get() {
             let Some(session) = self.deadlines.pop_due(now) else { break };
-            let spared_until =
-                self.sync.minority.expiry_suspended_until(self.peers.liveness.live().len(), now);
-            match spared_until.filter(|_| !self.replica.is_ended(session)) {
+            match self.spared_until(session, now) {
                 Some(until) => {
                     let latest = now + self.limits.session_kept.max(SWEEP_SOON);
                     self.deadlines.set(session, until.min(latest));
@@ -40,6 +39,19 @@ impl Core {
                 None => self.close_abandoned(session, now),
             }
         }
+    }
+
+    /// Returns until when a session must not expire, because its client may be on the other side of a partition, or wait
+    /// for a node that has returned from there. A session that the application has ended is never spared.
+    fn spared_until(&self, session: SessionId, now: Instant) -> Option<Instant> {
+        let is_orphan = self
+            .replica
+            .session(session)
+            .is_some_and(|record| record.presence == Presence::Detached(Detachment::NodeDied));
+        let live = self.peers.liveness.live().len();
+        let of_minority = self.sync.minority.expiry_suspended_until(live, now);
+        let of_newcomer = self.peers.orphans_spared_until(now).filter(|_| is_orphan);
+        of_minority.or(of_newcomer).filter(|_| !self.replica.is_ended(session))
     }
 }
 

@@ -10,7 +10,7 @@ mod snapshots;
 
 use std::time::{Duration, Instant};
 
-use super::{batching::Batching, copies::Copies, journal::Tails, peer::Peer};
+use super::{batching::Batching, copies::Copies, journal::Tails, newcomer::Newcomer, peer::Peer};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -48,6 +48,8 @@ pub(crate) struct Peers {
     /// For each origin, when a peer was last asked for its operations, and the first one that was missing then.
     last_pulls: SmallMap<NodeId, (Instant, Seq)>,
     newcomer_timeout: Option<Instant>,
+    /// When a late newcomer last reported its progress.
+    late_progress_at: Option<Instant>,
     snapshots_made: u64,
     /// The peer whose snapshot this node has last reported to be receiving.
     named_donor: Option<NodeId>,
@@ -69,6 +71,7 @@ impl Peers {
             least_confirmed: None,
             last_pulls: SmallMap::new(),
             newcomer_timeout: None,
+            late_progress_at: None,
             snapshots_made: 0,
             named_donor: None,
             lanes_due: SmallSet::new(),
@@ -136,6 +139,9 @@ impl Peers {
             before = Some(std::mem::replace(&mut peer.have, merged));
             peer.cancel_snapshot(replica);
             let newcomer = peer.newcomer.take();
+            if newcomer.as_ref().is_some_and(Newcomer::is_late) {
+                self.late_progress_at = Some(now);
+            }
             peer.newcomer =
                 newcomer.and_then(|newcomer| newcomer.handle_have(&peer.have, replica, now));
         }

@@ -193,35 +193,56 @@ fn a_drain_with_a_pace_of_its_own_waits_for_a_new_node_only_within_that() {
     });
 }
 
-/// Goal: the peers have adopted the sessions, so the node could run their calls only after its catch-up.
+/// Cuts the new node off until its peers have adopted the session of its client, and lets it return over a narrow line.
+async fn return_slowly(cluster: &Cluster, client: &Client) {
+    sleep(10 * SECOND).await; // In virtual time, until its start is over.
+    let owner = || cluster.node(0).look(|core| core.replica().owner(client.session()));
+    assert_eq!(owner(), Some(cluster.node(NEW).id()));
+    cluster.net.split(&[0, 1], &[NEW]);
+    publish_data(cluster, 0).await;
+    let is_adopted = || owner() != Some(cluster.node(NEW).id());
+    until("a peer has adopted the session", 15 * SECOND, is_adopted).await;
+    cluster.net.set_downlink(NEW, MEGABIT / 2);
+    cluster.net.heal();
+}
+
+/// Goal: the node could run the calls of an adopted session only after its catch-up.
 #[test]
 fn a_node_that_returns_leaves_its_clients_to_peers_until_it_has_caught_up() {
     simulate_isolated(10, async |dice| {
         let cluster = joining(2, Source::Journal, 100 * MEGABIT, dice).await;
         until_ready(&cluster.node(NEW)).await;
-        let busy = site::connect(&cluster, NEW, CancellationToken::new).await;
-        sleep(10 * SECOND).await; // In virtual time, until its start is over.
-        let (session, owner) = (busy.session(), cluster.node(NEW).id());
-        cluster.net.split(&[0, 1], &[NEW]);
-        publish_data(&cluster, 0).await;
-        let is_adopted =
-            || cluster.node(0).look(|core| core.replica().owner(session)) != Some(owner);
-        until("a peer has adopted the session", 15 * SECOND, is_adopted).await;
-        cluster.net.set_downlink(NEW, MEGABIT / 2);
-        cluster.net.heal();
+        let client = site::connect(&cluster, NEW, CancellationToken::new).await;
         let health = async |machine| site::get(&cluster.node(machine), "/healthz").await.0;
+
+        return_slowly(&cluster, &client).await;
 
         let mut was_unready = false;
         for _ in 0..transfer_time(MEGABIT / 2).as_secs() {
-            timeout(2 * LONGEST_WAIT, busy.push("x")).await.expect("a push has waited").unwrap();
+            timeout(2 * LONGEST_WAIT, client.push("x")).await.expect("a push has waited").unwrap();
             assert_eq!([health(0).await, health(1).await], [200; 2]);
             was_unready |= health(NEW).await == 503;
             sleep(SECOND).await;
         }
-
+        assert!(was_unready);
         timeout(15 * SECOND, until_ready(&cluster.node(NEW))).await.expect("it stays unready");
-        sleep(10 * SECOND).await; // In virtual time, for the news that the session has ended.
-        assert_eq!((busy.session(), was_unready), (session, true));
+    });
+}
+
+#[test]
+fn a_session_outlasts_the_catch_up_of_the_only_node_that_its_client_can_reach() {
+    simulate_isolated(11, async |dice| {
+        let cluster = joining(2, Source::Journal, 100 * MEGABIT, dice).await;
+        until_ready(&cluster.node(NEW)).await;
+        let client = site::connect_to(&cluster, NEW, [NEW], CancellationToken::new).await;
+        let session = client.session();
+        assert!(transfer_time(MEGABIT / 2) > site::SESSION_KEPT);
+
+        return_slowly(&cluster, &client).await;
+
+        sleep(2 * transfer_time(MEGABIT / 2)).await; // In virtual time.
+        push(&client).await;
+        assert_eq!(client.session(), session);
     });
 }
 

@@ -86,8 +86,17 @@ pub(super) async fn connect(
     number: usize,
     uplink: impl Fn() -> CancellationToken + Send + Sync + 'static,
 ) -> Client {
-    let urls =
-        (0..MACHINES).map(|at| format!("ws://127.0.0.1:{}/live", 1 + (number + at) % MACHINES));
+    connect_to(cluster, number, (0..MACHINES).map(|at| (number + at) % MACHINES), uplink).await
+}
+
+/// Does the same for a client that can reach only these machines.
+pub(super) async fn connect_to(
+    cluster: &Arc<Cluster>,
+    number: usize,
+    machines: impl IntoIterator<Item = usize>,
+    uplink: impl Fn() -> CancellationToken + Send + Sync + 'static,
+) -> Client {
+    let urls = machines.into_iter().map(|machine| format!("ws://127.0.0.1:{}/live", 1 + machine));
     let cluster = Arc::clone(cluster);
     let dial = move |port: u16| match cluster.machine(usize::from(port) - 1) {
         Some(machine) if !uplink().is_cancelled() => Ok(serve(machine, uplink())),

@@ -1,12 +1,15 @@
 //! Tracks which peers are [newcomers](crate::proto::replication::newcomer), and so how many copies are worth a wait.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::Peers;
 use crate::{
     id::NodeId,
     proto::{Durability, Replica, replication::newcomer::Newcomer},
 };
+
+/// How long the clients of a peer get to return to it, once it has caught up. Our clients try again sooner.
+const RETURN_WITHIN: Duration = Duration::from_secs(30);
 
 impl Peers {
     /// Notes that a live peer has just joined or returned.
@@ -40,6 +43,14 @@ impl Peers {
         let awaited =
             newcomers.filter(|newcomer| is_strict || !newcomer.is_some_and(Newcomer::is_late));
         awaited.take(durability.peers()).count()
+    }
+
+    /// Returns until when the sessions of nodes that were taken for dead must not expire. Such a node may be the late
+    /// newcomer, which can claim them back only once it has caught up.
+    pub(crate) fn orphans_spared_until(&self, now: Instant) -> Option<Instant> {
+        let has_late = self.live().filter_map(|peer| peer.newcomer.as_ref()).any(Newcomer::is_late);
+        let late_at = if has_late { now } else { self.late_progress_at? };
+        Some(late_at + RETURN_WITHIN).filter(|until| now < *until)
     }
 
     /// Returns whether there are live peers, and all of them are still catching up.
