@@ -166,6 +166,7 @@ fn a_node_that_catches_up_takes_no_job_from_its_holder() {
 fn a_drain_hands_over_while_that_makes_progress_and_waits_for_its_stream() {
     simulate_isolated(3, async |dice| {
         let cluster = deploying(dice).await;
+        cluster.net.set_bandwidth(125_000);
         let [old, new] = [0, 1].map(|machine| cluster.node(machine));
         let writer = old.cluster().stream("running").unwrap().start().await.unwrap();
         spawn(async move {
@@ -173,7 +174,8 @@ fn a_drain_hands_over_while_that_makes_progress_and_waits_for_its_stream() {
             writer.finish().await.unwrap();
         });
         let began = now();
-        old.drain(Pace::default()).await;
+        // The default pace would begin only after the transfer, and leave nothing to the hand-over.
+        old.drain(Pace::Within(Duration::from_secs(4))).await;
         assert!(began.elapsed() > Duration::from_secs(9), "the link is too fast for this test");
         assert_eq!(rooms(&new), ROOMS);
         let mut reader = new.cluster().stream("running").unwrap().read().await.unwrap();
