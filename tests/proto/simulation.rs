@@ -80,6 +80,11 @@ fn a_private_message_waits_for_a_recipient_that_leaves_and_joins_again() {
 }
 
 #[test]
+fn an_acknowledgement_is_written_just_after_a_late_peer_has_caught_up() {
+    run(772).expect("no rule is broken");
+}
+
+#[test]
 fn a_seed_always_gives_the_same_run() {
     for seed in 0..3 {
         let [once, again] = [(); 2].map(|()| run(seed).expect("no rule is broken"));

@@ -16,6 +16,9 @@ const TICK: Micros = 250_000;
 /// For how long pushes wait for a peer that has joined or returned, and is still catching up.
 const NEWCOMER_AWAITED_FOR: Micros = 2_000_000;
 
+/// How long an acknowledgement may wait for its connection. It tells of the time at which the node has decided on it.
+const WRITTEN_WITHIN: Micros = 1_000_000;
+
 /// The belief of one node about another.
 #[derive(Debug, Default)]
 pub(super) struct View {
@@ -23,8 +26,8 @@ pub(super) struct View {
     pub(super) live: bool,
     /// Since when it has believed that.
     pub(super) since: Micros,
-    /// True if the other has reported since then that it lacks nothing of this node.
-    pub(super) has_caught_up: bool,
+    /// When the other has first reported since then that it lacks nothing of this node.
+    pub(super) caught_up_at: Option<Micros>,
     /// When it will change its belief, unless the situation changes before.
     due: Option<Micros>,
     /// Until when it wrongly suspects that the other is dead.
@@ -60,19 +63,24 @@ impl World {
     /// Returns whether a node has believed for a while that another is alive.
     pub(super) fn has_been_live(&self, node: usize, other: usize) -> bool {
         let view = &self.views[&(node, other)];
-        view.live && view.since + 1_000_000 < self.now
+        view.live && view.since + WRITTEN_WITHIN < self.now
     }
 
     /// Notes that a node hears what another has stored.
     pub(super) fn note_have(&mut self, node: usize, other: usize, have: &Position) {
-        let has_all = have.includes(self.core(node).replica().applied());
-        self.views.get_mut(&(node, other)).expect("each pair has a view").has_caught_up |= has_all;
+        if have.includes(self.core(node).replica().applied()) {
+            let view = self.views.get_mut(&(node, other)).expect("each pair has a view");
+            view.caught_up_at.get_or_insert(self.now);
+        }
     }
 
-    /// Returns whether a node has waited long enough for another that has joined or returned, and has never caught up.
-    pub(super) fn is_late_newcomer(&self, node: usize, other: usize) -> bool {
+    /// Returns whether a node may have decided on an acknowledgement without another that has joined or returned,
+    /// because that had not caught up in time.
+    pub(super) fn was_late_newcomer(&self, node: usize, other: usize) -> bool {
         let view = &self.views[&(node, other)];
-        !view.has_caught_up && view.since + NEWCOMER_AWAITED_FOR <= self.now
+        let late_from = view.since + NEWCOMER_AWAITED_FOR;
+        let was_just_late = |until| late_from <= until && self.now <= until + WRITTEN_WITHIN;
+        was_just_late(view.caught_up_at.unwrap_or(self.now))
     }
 
     fn look(&mut self, node: usize, other: usize, in_reach: bool) -> Checked {
@@ -88,7 +96,7 @@ impl World {
             (false, Some(_)) => {
                 let view = self.views.get_mut(&(node, other)).expect("each pair has a view");
                 (view.live, view.since, view.due) = (looks_alive, self.now, None);
-                view.has_caught_up = false;
+                view.caught_up_at = None;
                 return self.believe(node, other, looks_alive);
             }
         };

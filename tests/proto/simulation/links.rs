@@ -113,7 +113,7 @@ impl World {
         let view = self.views.get_mut(&(node, peer)).expect("each pair has a view");
         if !std::mem::replace(&mut view.live, true) {
             view.since = self.now;
-            view.has_caught_up = false;
+            view.caught_up_at = None;
         }
         self.say(|| format!("n{node} has a link to n{peer}, which has {}", brief(&have)));
         let (id, now) = (self.nodes[peer].id, self.instant());

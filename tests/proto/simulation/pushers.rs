@@ -254,7 +254,7 @@ impl World {
                     *other != node
                         && !self.nodes[*other].leaving
                         && self.has_been_live(node, *other)
-                        && !self.is_late_newcomer(node, *other)
+                        && !self.was_late_newcomer(node, *other)
                 };
                 1 + wanted.min((0..self.nodes.len()).filter(live).count())
             }
