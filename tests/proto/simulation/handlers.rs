@@ -232,7 +232,11 @@ impl World {
                 }
             }
         }
-        if let Some(excuse) = excused {
+        // One lost push is overtaken by all that follow it, so their number only says for how long the client went on.
+        let run = (session, this.run);
+        if let Some(excuse) = excused
+            && self.truth.pushes.reordered_runs.insert(run)
+        {
             self.seen.excused_reorderings.cover(excuse);
         }
         Ok(())
