@@ -85,6 +85,11 @@ fn an_acknowledgement_is_written_just_after_a_late_peer_has_caught_up() {
 }
 
 #[test]
+fn a_session_that_rejoined_on_a_node_that_died_is_not_said_to_have_left() {
+    run(1817).expect("no rule is broken");
+}
+
+#[test]
 fn a_seed_always_gives_the_same_run() {
     for seed in 0..3 {
         let [once, again] = [(); 2].map(|()| run(seed).expect("no rule is broken"));

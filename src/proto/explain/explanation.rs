@@ -184,11 +184,11 @@ impl CollectedFacts<'_> {
     }
 
     /// Returns whether a session that left before the message may have rejoined in time for it. That is so if the
-    /// session also left after the message, or if its position is past the message and no later join explains
-    /// that.
+    /// session also left after the message, or if its position is past the message and no join is known to be later.
     fn may_have_rejoined(&self) -> bool {
         let is_past = self.node_facts.iter().any(|facts| facts.is_past);
-        self.has_step(What::Left { before: false }) || (is_past && !self.has_joined_again())
+        let has_joined_later = self.has_step(What::Joined { behind: Some(true) });
+        self.has_step(What::Left { before: false }) || (is_past && !has_joined_later)
     }
 
     /// Returns whether any node reports that the session was in the topic, whatever others
