@@ -116,12 +116,16 @@ async fn with_one_distant(site: &Site, delay: Duration) -> ([Wired; 2], Client, 
 #[ignore = "full tier: other software"]
 async fn a_call_that_a_distant_node_has_begun_follows_its_client() {
     let site = Site::new().await;
-    let (_nodes, _ana, list) = with_one_distant(&site, Duration::from_millis(500)).await;
+    let (nodes, _ana, list) = with_one_distant(&site, Duration::from_millis(500)).await;
 
     // On the first node, it would take longer than a handler may.
     list.call::<serde_json::Value>("add_slowly", 100).await.unwrap();
 
     assert_eq!(site.items().await, ["tea"]);
+    // To close the connection instead would hold the topic for one more round trip.
+    let mut connections = nodes[0].cable.take_requests().into_iter().map(|sent| sent.concat());
+    let first_run = connections.find(|sent| sent.contains("_begin_run")).unwrap();
+    assert!(first_run.contains("ROLLBACK"), "{first_run}");
 }
 
 #[tokio::test]
