@@ -30,8 +30,8 @@ use sim::{EventCounts, Failure, Summary};
 /// How many repeated pushes each excuse may cover in 100 seeds.
 const CEILINGS_OF_REPEATS: Ceilings = &[(Excuse::NodeDied, 190), (Excuse::Fork, 300)];
 
-/// In how many runs of clients each excuse may cover pushes that run out of order, in 100 seeds.
-const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 14), (Excuse::Fork, 20)];
+/// How many pushes that run out of order each excuse may cover in 100 seeds.
+const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 170), (Excuse::Fork, 90)];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {

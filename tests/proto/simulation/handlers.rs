@@ -232,11 +232,7 @@ impl World {
                 }
             }
         }
-        // One lost push is overtaken by all that follow it, so their number only says for how long the client went on.
-        let run = (session, this.run);
-        if let Some(excuse) = excused
-            && self.truth.pushes.reordered_runs.insert(run)
-        {
+        if let Some(excuse) = excused {
             self.seen.excused_reorderings.cover(excuse);
         }
         Ok(())

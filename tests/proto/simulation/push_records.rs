@@ -1,6 +1,6 @@
 //! The record of what really happened to pushes. No node can know all of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use exosphere::{
     Message,
@@ -44,8 +44,6 @@ pub(super) struct Pushes {
     pub(super) effects: BTreeMap<Cause, Vec<MessageId>>,
     /// The pushes of each run in each session, by number.
     pub(super) runs: BTreeMap<(SessionId, u64), BTreeMap<u64, PushKey>>,
-    /// The runs in each session whose pushes were handled out of order.
-    pub(super) reordered_runs: BTreeSet<(SessionId, u64)>,
 }
 
 impl Pushes {

@@ -164,7 +164,7 @@ pub(crate) struct EventCounts {
     pub(crate) longest_wait_ms: u64,
     /// Pushes that ran twice, by their excuses.
     pub(crate) excused_repeats: ExcuseCounts,
-    /// Runs of clients whose pushes ran out of order in a session, by their first excuses.
+    /// Pushes that ran out of order, by their excuses.
     pub(crate) excused_reorderings: ExcuseCounts,
 }
 
