@@ -31,7 +31,10 @@ use sim::{EventCounts, Failure, Summary};
 const CEILINGS_OF_REPEATS: Ceilings = &[(Excuse::NodeDied, 190), (Excuse::Fork, 300)];
 
 /// How many pushes that run out of order each excuse may cover in 100 seeds.
-const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 170), (Excuse::Fork, 90)];
+const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 30), (Excuse::Fork, 90)];
+
+/// How many lost pushes each excuse may cover in 100 seeds.
+const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 500)];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {
@@ -72,6 +75,7 @@ fn every_promise_is_kept_under_random_faults() {
     assert!(seen.lent > 0 || count < 20, "no message was read from a live topic");
     seen.excused_repeats.check(count as u64, CEILINGS_OF_REPEATS);
     seen.excused_reorderings.check(count as u64, CEILINGS_OF_REORDERINGS);
+    seen.excused_losses.check(count as u64, CEILINGS_OF_LOSSES);
 }
 
 #[test]

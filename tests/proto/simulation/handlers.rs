@@ -203,6 +203,8 @@ impl World {
     }
 
     /// Checks rule S3: a push begins after the earlier pushes of its client are handled.
+    ///
+    /// A lost push is counted as a loss. It is out of order only if it turns up after all.
     fn check_handled_in_order(
         &mut self,
         node: usize,
@@ -212,27 +214,31 @@ impl World {
         let (now, pushes) = (self.instant(), &self.truth.pushes);
         let Some(inbox) = self.core(node).replica().inbox(session) else { return Ok(()) };
         let this = &pushes.all[&(session, key.clone())];
-        let mut excused = None;
+        let mut counted = this.lost.then_some(Excuse::NodeDied);
         for (_, earlier) in pushes.runs[&(session, this.run)].range(..this.number) {
             let is_open = inbox.open().any(|push| push.key == *earlier);
             if inbox.has(earlier, now) && !is_open {
                 continue;
             }
-            for &id in &pushes.all[&(session, earlier.clone())].accepted {
+            let overtaken = &pushes.all[&(session, earlier.clone())];
+            for &id in &overtaken.accepted {
                 if self.has_ended_with_its_session(session, earlier, id) {
                     continue;
                 }
                 // Pushes without numbers keep the order in which they were accepted.
                 let overtook = this.overtook.filter(|_| matches!(key, PushKey::Named(_)));
-                excused = self.excuse_for_lacking(node, session, id).or(overtook);
+                let excused = self.excuse_for_lacking(node, session, id).or(overtook);
                 if excused.is_none() {
                     let text =
                         format!("n{node} handles {key} of {} before {earlier}", short(session));
                     return violated("S3 order", text);
                 }
+                if !overtaken.lost {
+                    counted = excused;
+                }
             }
         }
-        if let Some(excuse) = excused {
+        if let Some(excuse) = counted {
             self.seen.excused_reorderings.cover(excuse);
         }
         Ok(())
@@ -306,6 +312,9 @@ impl World {
             if is_last && !is_closed && pushed.died < pushed.copies.unwrap_or(0) {
                 let text = format!("{key} of {} died with n{node}: {pushed:?}", short(session));
                 return violated("S1 kept", text);
+            }
+            if is_last {
+                self.seen.excused_losses.cover(Excuse::AllCopiesCrashed);
             }
         }
         Ok(())

@@ -166,6 +166,8 @@ pub(crate) struct EventCounts {
     pub(crate) excused_repeats: ExcuseCounts,
     /// Pushes that ran out of order, by their excuses.
     pub(crate) excused_reorderings: ExcuseCounts,
+    /// Acknowledged pushes of which no copy is left, by their excuses.
+    pub(crate) excused_losses: ExcuseCounts,
 }
 
 impl EventCounts {
@@ -192,6 +194,7 @@ impl EventCounts {
         self.longest_wait_ms = self.longest_wait_ms.max(other.longest_wait_ms);
         self.excused_repeats.add(&other.excused_repeats);
         self.excused_reorderings.add(&other.excused_reorderings);
+        self.excused_losses.add(&other.excused_losses);
     }
 
     /// Adds what a node has counted.
