@@ -300,7 +300,7 @@ fn waiting_pushes(core: &Core) -> BTreeMap<String, usize> {
     let mut by_topic = BTreeMap::new();
     for session in core.replica().sessions().filter(|session| session.claim.node == core.id()) {
         let open = core.replica().inbox(session.id).into_iter().flat_map(|inbox| inbox.open());
-        for push in open.filter(|push| !push.is_request() && push.key.answered().is_none()) {
+        for push in open.filter(|push| push.is_for_handler()) {
             let topic = Envelope::topic_of(&push.message).unwrap_or(&session.path);
             *by_topic.entry(topic.to_owned()).or_default() += 1;
         }

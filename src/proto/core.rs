@@ -54,7 +54,6 @@ mod tests;
 mod timers;
 
 use std::{
-    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -68,7 +67,10 @@ use super::{
     explain::flight_recorder::{FlightRecorder, SessionEvent},
     limits::{CoreLimits, Refused, check_message},
     log::entry::GAP_KEY,
-    membership::{hold::Hold, records::MemberRecords},
+    membership::{
+        hold::{HeldQueues, Hold},
+        records::MemberRecords,
+    },
     pushing::{
         confirmation_batching::ConfirmationBatching, posts::Posts, pushes::Pushes, waits::Waits,
         watches::Watches,
@@ -152,8 +154,8 @@ pub struct Core {
     hold: Option<Hold>,
     /// With fewer live peers than this, the node begins no work.
     min_peers: usize,
-    /// The sessions whose pushes wait because of `hold` or `min_peers`.
-    held_sessions: BTreeSet<SessionId>,
+    /// The queues of pushes that wait because of `hold` or `min_peers`.
+    held_queues: HeldQueues,
     watches: Watches,
     /// The presence indexes that callers have requested.
     audiences: Audiences,
@@ -201,7 +203,7 @@ impl Core {
             members: MemberRecords::new(id),
             hold: None,
             min_peers: 0,
-            held_sessions: BTreeSet::new(),
+            held_queues: HeldQueues::default(),
             watches: Watches::default(),
             audiences: Audiences::default(),
             flight_recorder: FlightRecorder::new(limits.flight),
@@ -567,7 +569,7 @@ impl Core {
         self.end_attachment(session.id, Ended::Closed(reason));
         self.deadlines.clear(&session.id);
         self.pushes.cancel_abandonment(session.id);
-        self.held_sessions.remove(&session.id);
+        self.held_queues.remove(session.id);
         self.waits.remove(session.id);
         self.waits.confirmed.remove(&session.id);
         self.watches.handle_session(session.id, &mut self.replica);

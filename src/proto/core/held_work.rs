@@ -32,7 +32,7 @@ impl Core {
 
     /// Returns since when a call, a job or a timer may have waited for members that are unaccounted for.
     pub(crate) fn holds_work_since(&self, now: Instant) -> Option<Instant> {
-        let has_work = !self.held_sessions.is_empty()
+        let has_work = !self.held_queues.is_empty()
             || self.exclusives.has_waiting()
             || self.schedules.next_due().is_some_and(|due| due <= now);
         self.awaits_members_since(now).filter(|_| has_work)
@@ -55,37 +55,21 @@ impl Core {
         queue: PushQueue,
         now: Instant,
     ) -> bool {
-        if !self.holds_duties() {
-            return false;
-        }
-        let must_wait = self.is_below_minimum()
-            || self.held_pushes(session, now).any(|push| self.queue_of(push) == queue);
+        let must_wait = self.is_queue_held(session, queue, now);
         if must_wait {
-            self.held_sessions.insert(session);
+            self.held_queues.insert(session, queue);
         }
         must_wait
     }
 
-    /// Handles a push that a client has just sent. If it is held, it may run now. The held ones before it in its queue
-    /// are given up, because they must not run after it.
-    pub(super) fn release_queue_for(&mut self, session: SessionId, key: &PushKey, now: Instant) {
+    /// Handles a push that a client has just sent. If it is held, it may run now.
+    pub(super) fn release_resent_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         let Some(hold) = &mut self.hold else { return };
         let Some(sent) = self.replica.open_push(session, key) else { return };
         if !self.members.has_seen(sent.id.origin, &self.peers.liveness) {
             hold.handle_resent(session, key);
         }
-        let queue = self.queue_of(sent);
-        let held = self.held_pushes(session, now).filter(|push| self.queue_of(push) == queue);
-        let held: Vec<_> = held.map(|push| push.key.clone()).collect();
-        let inbox = self.replica.inbox(session).into_iter().flat_map(|inbox| inbox.open());
-        let earlier = inbox.map(|push| &push.key).take_while(|earlier| *earlier != key);
-        let stale: Vec<_> = earlier.filter(|key| held.contains(key)).map(giving_up_of).collect();
-        for key in stale {
-            self.note_push(session, &key, now);
-        }
-        if self.held_sessions.remove(&session) {
-            self.report_open_pushes(session);
-        }
+        self.check_held_queues(session, now);
     }
 
     pub(super) fn begin_hold_if_due(&mut self, now: Instant) {
@@ -95,12 +79,20 @@ impl Core {
         }
     }
 
+    /// Begins or ends the hold, and lets the queues go on that need not wait any more.
+    pub(super) fn check_hold(&mut self, now: Instant) {
+        self.begin_hold_if_due(now);
+        self.end_hold_if_due(now);
+        for session in self.held_queues.next_slice(self.limits.at_once) {
+            self.check_held_queues(session, now);
+        }
+    }
+
     /// Ends the hold once every member is accounted for, and this node has what its peers know.
     ///
     /// The other members count as lost once a majority is back. They also do after the session time, but then nothing is
     /// known about the held calls, so those are given up.
-    pub(super) fn check_hold(&mut self, now: Instant) {
-        self.begin_hold_if_due(now);
+    fn end_hold_if_due(&mut self, now: Instant) {
         let Some(hold) = &self.hold else { return };
         let is_overdue = hold.has_lasted(self.limits.session_kept, now);
         if !is_overdue && (self.lacks_backlog() || self.restoring.is_some()) {
@@ -134,10 +126,34 @@ impl Core {
     }
 
     fn release_held_work(&mut self, now: Instant) {
-        for session in std::mem::take(&mut self.held_sessions) {
+        for session in self.held_queues.take_sessions() {
             self.report_open_pushes(session);
         }
         self.recheck_subscriptions(now);
+    }
+
+    /// Reports a session's pushes again if one of its queues need not wait any more.
+    fn check_held_queues(&mut self, session: SessionId, now: Instant) {
+        if self.held_queues.of(session).any(|queue| !self.is_queue_held(session, queue, now)) {
+            self.held_queues.remove(session);
+            self.report_open_pushes(session);
+        }
+    }
+
+    fn is_queue_held(&self, session: SessionId, queue: PushQueue, now: Instant) -> bool {
+        if self.is_below_minimum() {
+            return true;
+        }
+        let Some(hold) = &self.hold else { return false };
+        self.held_pushes(session, now).any(|push| self.queue_of(push) == queue)
+            || hold.awaits_missing_pushes(now) && self.lacks_earlier_push(session, queue)
+    }
+
+    /// Returns whether the client has made a push before the next one of a queue, and this node lacks it.
+    fn lacks_earlier_push(&self, session: SessionId, queue: PushQueue) -> bool {
+        let Some(inbox) = self.replica.inbox(session) else { return false };
+        let next = inbox.open().find(|push| push.runner.is_none() && self.queue_of(push) == queue);
+        next.is_some_and(|push| inbox.lacks_before(&push.key))
     }
 
     pub(super) fn give_up_held_pushes(&mut self, now: Instant) {
@@ -156,7 +172,7 @@ impl Core {
         let open = self.replica.inbox(session).into_iter().flat_map(|inbox| inbox.open());
         open.filter(move |push| {
             self.hold.as_ref().is_some_and(|hold| !hold.is_resent(session, &push.key))
-                && !push.is_request()
+                && push.is_for_handler()
                 && !self.members.has_seen(push.id.origin, &self.peers.liveness)
                 && !self.is_call_stale(session, &push.key, now)
         })

@@ -97,7 +97,7 @@ impl Core {
         } else {
             self.follow_acceptance(session, key, now);
         }
-        self.release_queue_for(session, key, now);
+        self.release_resent_push(session, key, now);
         let next = self.replica.applied().get(self.id);
         let recorded = is_duplicate.then(|| self.disk.recorded());
         let key = key.clone();

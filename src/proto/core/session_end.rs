@@ -62,7 +62,7 @@ impl Core {
         let attachment = self.attachment_of(session);
         let unstored = attachment.map(|key| self.pushes.unstored_keys(key)).unwrap_or_default();
         let open = self.replica.inbox(session).into_iter().flat_map(Inbox::open);
-        let for_handler = open.filter(|push| !push.is_request() && push.key.answered().is_none());
+        let for_handler = open.filter(|push| push.is_for_handler());
         // The running call of a channel goes on, whatever another handler does to the session.
         let goes_on = |push: &crate::proto::OpenPush| {
             push.runner.is_some() && self.queue_of(push) != crate::proto::PushQueue::Session

@@ -3,16 +3,26 @@
 //! A store may be older than the cluster. Its open calls may be answered, and its timers may have fired. So while
 //! members are [unaccounted for](super::records), a node begins no job or timer, and no call that a node accepted which
 //! it has never seen. The rule follows from replicated records, so it also binds a newcomer that has copied such a store.
+//!
+//! A client's later calls wait behind a held one. If the node gave it up for them, it could lose a call that never ran.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroUsize,
+    ops::Bound,
     time::{Duration, Instant},
 };
 
-use crate::id::{PushKey, SessionId};
+use crate::{
+    id::{PushKey, SessionId},
+    proto::PushQueue,
+};
 
 /// How long a node may need to meet all members that are running.
 const MEETS_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a hold also keeps back the pushes whose predecessors this node lacks. Going on costs order, but no push.
+const AWAITS_MISSING_FOR: Duration = Duration::from_secs(10);
 
 /// The wait of a node for members that are unaccounted for.
 #[derive(Debug)]
@@ -41,8 +51,53 @@ impl Hold {
         self.has_lasted(MEETS_WITHIN, now).then_some(self.since)
     }
 
+    /// Returns whether a push must still wait for an earlier one of its client, which an absent member's store may have.
+    pub(crate) fn awaits_missing_pushes(&self, now: Instant) -> bool {
+        !self.has_lasted(AWAITS_MISSING_FOR, now)
+    }
+
     pub(crate) fn has_lasted(&self, time: Duration, now: Instant) -> bool {
         now.saturating_duration_since(self.since) >= time
+    }
+}
+
+/// The queues whose next push has been held back. Each has an open push, which limits their number.
+#[derive(Debug, Default)]
+pub(crate) struct HeldQueues {
+    queues: BTreeMap<SessionId, BTreeSet<PushQueue>>,
+    /// The last session of the last slice.
+    checked_until: Option<SessionId>,
+}
+
+impl HeldQueues {
+    pub(crate) fn insert(&mut self, session: SessionId, queue: PushQueue) {
+        self.queues.entry(session).or_default().insert(queue);
+    }
+
+    pub(crate) fn remove(&mut self, session: SessionId) {
+        self.queues.remove(&session);
+    }
+
+    /// Removes all queues, and returns their sessions.
+    pub(crate) fn take_sessions(&mut self) -> Vec<SessionId> {
+        std::mem::take(&mut self.queues).into_keys().collect()
+    }
+
+    /// Returns the next sessions to check. After the last one, it begins again.
+    pub(crate) fn next_slice(&mut self, len: NonZeroUsize) -> Vec<SessionId> {
+        let start = self.checked_until.map_or(Bound::Unbounded, Bound::Excluded);
+        let rest = self.queues.range((start, Bound::Unbounded));
+        let slice: Vec<_> = rest.map(|(&session, _)| session).take(len.get()).collect();
+        self.checked_until = slice.get(len.get() - 1).copied();
+        slice
+    }
+
+    pub(crate) fn of(&self, session: SessionId) -> impl Iterator<Item = PushQueue> {
+        self.queues.get(&session).into_iter().flatten().copied()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
     }
 }
 
@@ -50,4 +105,20 @@ impl Hold {
 /// to its owner, which reports the drop.
 pub(crate) fn giving_up_of(call: &PushKey) -> PushKey {
     PushKey::Named(format!("stale:{call}").into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slices_visit_all_held_sessions_in_turn() {
+        let sessions = [1, 2, 3].map(SessionId::from_bits);
+        let mut held = HeldQueues::default();
+        for session in sessions {
+            held.insert(session, PushQueue::Session);
+        }
+        let slices = [(); 3].map(|()| held.next_slice(NonZeroUsize::new(2).unwrap()));
+        assert_eq!(slices, [&sessions[..2], &sessions[2..], &sessions[..2]]);
+    }
 }

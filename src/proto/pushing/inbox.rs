@@ -150,6 +150,11 @@ impl OpenPush {
     pub(crate) fn is_request(&self) -> bool {
         queues::is_request(&self.key, &self.message)
     }
+
+    /// Returns whether a handler gets it. Requests and the client's replies reach none.
+    pub(crate) fn is_for_handler(&self) -> bool {
+        !self.is_request() && self.key.answered().is_none()
+    }
 }
 
 /// The inbox of a session: what its client has pushed.

@@ -2,6 +2,7 @@
 
 mod channels;
 mod fences;
+mod holds;
 mod moves;
 mod outcomes;
 mod posts;
