@@ -194,7 +194,11 @@ fn write_refusals(page: &mut MetricsPage, counts: &[RefusalCount]) {
             "Requests, connections and messages that were refused, by route and cause.",
         ),
         ("clients", "slowed", "Messages that a rate limit has delayed, by route and cause."),
-        ("pushes", "dropped", "Acknowledged pushes that a guard has refused, by route and cause."),
+        (
+            "pushes",
+            "dropped",
+            "Acknowledged pushes that no handler got, and whose client was told, by route and cause.",
+        ),
         (
             "pushes",
             "lost",
