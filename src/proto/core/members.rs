@@ -53,6 +53,9 @@ impl Core {
         if !facts.earlier_peers.is_empty() && has_met_all && !self.lacks_backlog() {
             self.edit_members(self.members.mark_unaccounted(&self.peers.liveness), now);
         }
+        if facts.is_admitted && has_met_all && !self.lacks_backlog() {
+            self.dismiss_displaced_member(facts.addr, now);
+        }
         self.check_hold(now);
         if let Some(time) = facts.forget_lost_after {
             self.edit_members(self.members.forget_lost(time, &self.peers.liveness, now), now);
@@ -121,6 +124,15 @@ impl Core {
     /// Returns whether there is any record to keep true.
     pub(crate) fn has_members(&self) -> bool {
         !self.members.is_empty() || self.members.has_own_record() || self.hold.is_some()
+    }
+
+    /// Dismisses the last member that a hold awaits, if its machine is back without its store.
+    fn dismiss_displaced_member(&mut self, addr: SocketAddr, now: Instant) {
+        if self.hold.as_ref().is_some_and(|hold| hold.has_heard_of_deaths(now))
+            && let Some(member) = self.members.displaced(addr, &self.peers.liveness)
+        {
+            self.try_dismiss_member(member, now);
+        }
     }
 
     pub(super) fn edit_members(&mut self, edits: Vec<MemberEdit>, now: Instant) {

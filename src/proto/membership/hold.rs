@@ -24,6 +24,9 @@ const MEETS_WITHIN: Duration = Duration::from_secs(3);
 /// How long a hold also keeps back the pushes whose predecessors this node lacks. Going on costs order, but no push.
 const AWAITS_MISSING_FOR: Duration = Duration::from_secs(10);
 
+/// How long a peer that has seen a member die may need to say so.
+const MARKED_WITHIN: Duration = Duration::from_secs(10);
+
 /// The wait of a node for members that are unaccounted for.
 #[derive(Debug)]
 pub(crate) struct Hold {
@@ -54,6 +57,11 @@ impl Hold {
     /// Returns whether a push must still wait for an earlier one of its client, which an absent member's store may have.
     pub(crate) fn awaits_missing_pushes(&self, now: Instant) -> bool {
         !self.has_lasted(AWAITS_MISSING_FOR, now)
+    }
+
+    /// Returns whether the peers have had the time to mark the members that they have seen die.
+    pub(crate) fn has_heard_of_deaths(&self, now: Instant) -> bool {
+        self.has_lasted(MARKED_WITHIN, now)
     }
 
     pub(crate) fn has_lasted(&self, time: Duration, now: Instant) -> bool {

@@ -263,8 +263,16 @@ impl MemberRecords {
         let is_back = |(node, (record, _)): &(&NodeId, &(MemberRecord, _))| {
             record.has_returned && !liveness.is_lost(**node)
         };
-        self.own_record.as_ref().is_some_and(|own| own.has_returned)
+        self.has_returned()
             && self.all.iter().filter(is_back).count() > self.unaccounted(liveness).count()
+    }
+
+    /// Returns the only member that is unaccounted for, if this node runs at its address and has brought back no store.
+    pub(crate) fn displaced(&self, addr: SocketAddr, liveness: &Liveness) -> Option<NodeId> {
+        let mut unaccounted = self.unaccounted(liveness);
+        let (node, record) = unaccounted.next()?;
+        let is_displaced = record.address == addr.to_string() && !self.has_returned();
+        (is_displaced && unaccounted.next().is_none()).then_some(node)
     }
 
     /// Returns the missing members. Those that are unaccounted for count only if `has_waited` is true.
@@ -287,6 +295,10 @@ impl MemberRecords {
             Some(MissingMember { id, address: record.address.clone(), since })
         });
         missing.collect()
+    }
+
+    fn has_returned(&self) -> bool {
+        self.own_record.as_ref().is_some_and(|own| own.has_returned)
     }
 
     fn mark_lost(&self, node: NodeId, record: &MemberRecord) -> Option<MemberEdit> {

@@ -55,8 +55,9 @@ impl Nodes {
     }
 }
 
+/// Nodes whose ids end in the same digit run on the same machine.
 fn address_of(node: NodeId) -> SocketAddr {
-    SocketAddr::from(([10, 0, 0, node.to_bits() as u8], 7946))
+    SocketAddr::from(([10, 0, 0, (node.to_bits() % 10) as u8], 7946))
 }
 
 /// Cuts the power while push 1 is open. Node 11 starts from node 1's store, and gets push 2. Returns node 2's store.
@@ -136,4 +137,26 @@ fn an_open_reply_of_the_client_holds_up_no_push() {
     nodes.pass_as_members(Duration::from_secs(6));
     nodes.push(11, attachment, 1);
     assert_eq!(nodes.begun(11), [reply, key(1)]);
+}
+
+#[test]
+fn a_node_without_a_store_at_the_last_awaited_address_ends_the_hold() {
+    let (mut nodes, _) = push_across_a_power_cut(true);
+    nodes.start(12);
+    nodes.pass_as_members(Duration::from_secs(9));
+    assert_eq!(nodes.begun(11), []);
+
+    nodes.pass_as_members(Duration::from_secs(2));
+    assert_eq!(nodes.begun(11), [key(1), key(2)]);
+    let now = nodes.now;
+    assert!(nodes.get(11).is_call_stale(session(), &key(1), now));
+    assert_eq!([11, 12].map(|id| nodes.get(id).missing_members(now)), [[], []]);
+}
+
+#[test]
+fn a_node_without_a_store_at_another_address_ends_no_hold() {
+    let (mut nodes, _) = push_across_a_power_cut(true);
+    nodes.start(13);
+    nodes.pass_as_members(Duration::from_secs(60));
+    assert_eq!(nodes.begun(11), []);
 }
