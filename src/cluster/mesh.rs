@@ -12,6 +12,7 @@ mod connect;
 mod dead_connections;
 mod dials;
 pub(super) mod hand_over;
+mod occupants;
 mod peers;
 mod run;
 

@@ -25,6 +25,7 @@ use super::{
     connect::{dial, establish},
     dead_connections::{Suspect, SuspectConnections},
     dials::Dials,
+    occupants::{Evidence, occupants},
     peers::{Established, PeerAction, Peers},
 };
 use crate::{
@@ -559,7 +560,7 @@ impl MeshTask {
     }
 
     /// Publishes the member list: the nodes that gossip believes to be alive, and linked nodes that gossip
-    /// has not heard of yet.
+    /// has not heard of yet. Of several nodes at one address, only its [`occupants`] count.
     ///
     /// If the list has changed, also logs and broadcasts an event for each change.
     fn publish_roster(&mut self) {
@@ -574,6 +575,7 @@ impl MeshTask {
             linked.chain(live_members).map(|(node, name)| (node, self.address_of(node, name)));
         let nodes: SmallMap<_, _> = nodes.collect();
         self.report_links(nodes.clone());
+        let nodes = occupants(nodes, |node| self.evidence_for(node));
         let members = nodes.into_iter().map(|(node, addr)| self.describe(node, addr));
         let this = self.describe(self.local.hub.id(), self.local.address.current());
         let roster = Roster::new(this, members.collect::<Vec<_>>());
@@ -589,6 +591,16 @@ impl MeshTask {
         self.roster_sender.send_replace(roster);
         for event in events {
             let _ = self.member_events.send(event); // There may be no receiver.
+        }
+    }
+
+    fn evidence_for(&self, node: NodeId) -> Evidence {
+        if node == self.local.hub.id() || self.peers.has(node) {
+            Evidence::Linked
+        } else if self.roster_sender.borrow().get(node).is_some() {
+            Evidence::Listed
+        } else {
+            Evidence::Gossiped
         }
     }
 
