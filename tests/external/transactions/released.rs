@@ -13,7 +13,7 @@ use crate::{
     support::{Chat, Place, TIMEOUT, reserved_addr, until, within},
 };
 
-const DATABASE: &str = include_str!("../../released/0c105a58/database.sql");
+const DATABASE: &str = include_str!("../../released/databases/0c105a58.sql");
 
 /// The key with which a guest added "milk".
 const KEY: &str = "5c1d0a52-7b39-4e68-9f04-2a6be8d3c171";

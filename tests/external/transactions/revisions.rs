@@ -12,7 +12,7 @@ use crate::{
     support::{Place, until},
 };
 
-const FIRST: &str = include_str!("../../released/0c105a58/schema.sql");
+const FIRST: &str = include_str!("../../released/databases/0c105a58-schema.sql");
 
 #[tokio::test]
 #[ignore = "full tier: other software"]

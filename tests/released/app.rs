@@ -1,13 +1,14 @@
-//! An `App` for `f73b5736`. `tests/upgrade.sh` builds it with the released library and with the current one.
+//! An `App` that `tests/upgrade.sh` builds with the released library and with the current one.
 //!
-//! Its arguments are an address and the folder of a store. Builds of it are cached, so never change it.
+//! Its arguments are an address and the folder of a store.
 
-#![allow(deprecated, reason = "it has the names of its release")]
+use std::{collections::BTreeMap, env, error::Error, fs::OpenOptions, io::Write};
 
-use std::{env, error::Error, fs::OpenOptions, io::Write};
-
-use axum::{Router, routing::get};
-use exosphere::{History, Node, live::*};
+use axum::{Json, Router, routing::get};
+use exosphere::{
+    History, Node,
+    live::{topic_map::TopicMap, *},
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Deserialize)]
@@ -22,7 +23,7 @@ struct Counted {
 }
 
 const COUNTED: Event<Counted> = Event::new("counted");
-const WAVED: Event<Principal> = Event::fleeting("waved");
+const WAVED: Event<Principal> = Event::ephemeral("waved");
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -43,7 +44,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let members =
         async |State(node): State<Node>| node.members().current().members().len().to_string();
-    let routes = Router::new().route("/members", get(members)).fallback_service(node.service());
+    let routes = Router::new()
+        .route("/members", get(members))
+        .route("/map", get(read_map).post(write_map))
+        .fallback_service(node.service());
     let server = node.listen(addr.as_str())?;
     println!("listening http://{}", server.local_addr());
     Ok(server.app(routes.with_state(node.clone())).await?)
@@ -77,4 +81,23 @@ async fn refuse_with_data(Data(number): Data<u32>) -> Result {
 /// Appends a number to a list. The number is also the new version, so the program needs no database.
 async fn append(Data(number): Data<u64>) -> Result<Changed> {
     Ok(Changed::new(number, Event::new("append"), number).answer("appended"))
+}
+
+fn map(node: &Node) -> TopicMap<u32> {
+    node.topic("/map").expect("the name is valid").map()
+}
+
+async fn read_map(State(node): State<Node>) -> Json<BTreeMap<String, u32>> {
+    Json(map(&node).entries().await.expect("the map has only numbers"))
+}
+
+/// Sets keys, and removes those whose value is null.
+async fn write_map(State(node): State<Node>, Json(entries): Json<BTreeMap<String, Option<u32>>>) {
+    for (key, value) in entries {
+        let written = match value {
+            Some(value) => map(&node).set(key, &value).await,
+            None => map(&node).remove(key).await,
+        };
+        written.expect("the map has room");
+    }
 }
