@@ -9,8 +9,8 @@ use std::{
 /// Returns the Markdown files that belong to the manual.
 fn pages() -> Vec<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut pages =
-        ["README.md", "CONTRIBUTING.md", "proto-notes.md"].map(|it| root.join(it)).to_vec();
+    let top_level = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "proto-notes.md"];
+    let mut pages = top_level.map(|it| root.join(it)).to_vec();
     let mut folders = vec![root.join("docs")];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).unwrap() {

@@ -46,6 +46,7 @@ const TOP_LEVEL: &[&str] = &[
     ".github",
     ".gitignore",
     ".rustfmt.toml",
+    "CHANGELOG.md",
     "CONTRIBUTING.md",
     "Cargo.lock",
     "Cargo.toml",
