@@ -24,7 +24,8 @@ impl Lifetime {
     /// Reads from when and until when a certificate is valid, in seconds since 1970. Returns `None` if it cannot be
     /// parsed, like an X.509 certificate of version 1.
     ///
-    /// The dates are taken from the errors of verifying it at the earliest and at the latest possible time.
+    /// The dates are taken from the errors of verifying it at the earliest and at the latest possible time. A parser
+    /// of X.509 would add 20 s of processor time to the first build.
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = EndEntityCert::try_from(certificate).ok()?;
         // Without authorities this always fails. But it checks the dates first, and its error names them.

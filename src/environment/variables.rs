@@ -263,25 +263,10 @@ fn is_for_other_programs(name: &str, services: &[&str]) -> bool {
 /// Returns the error for an unknown variable, with the most similar name as a hint.
 fn unknown(name: &str) -> StartError {
     let upper = name.to_ascii_uppercase();
-    let nearest = NAMES.iter().map(|known| (edit_distance(&upper, known), known)).min();
+    let nearest = NAMES.iter().map(|known| (strsim::levenshtein(&upper, known), known)).min();
     let hint = match nearest {
         Some((0..=2, known)) => format!("did you mean {PREFIX}{known}?"),
         _ => format!("after {PREFIX} comes one of {}", NAMES.join(", ")),
     };
     invalid(name, format!("there is no such setting; {hint}"))
-}
-
-/// Returns how many bytes must be added, removed or replaced to turn one text into the other.
-fn edit_distance(from: &str, to: &str) -> usize {
-    // Levenshtein's algorithm: `row[n]` is the distance from the bytes of `from` so far to the first `n` bytes of `to`.
-    let mut row: Vec<_> = (0..=to.len()).collect();
-    for old in from.bytes() {
-        let mut next = vec![row[0] + 1];
-        for (index, new) in to.bytes().enumerate() {
-            let replaced = row[index] + usize::from(old != new);
-            next.push(replaced.min(row[index + 1] + 1).min(next[index] + 1));
-        }
-        row = next;
-    }
-    row[to.len()]
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use comfy_table::presets::NOTHING;
 use serde_json::Value;
 
 /// Formats a value as a table cell.
@@ -270,18 +271,27 @@ fn duration(millis: u64) -> String {
 }
 
 /// A table with a heading.
-struct Table {
-    rows: Vec<Vec<String>>,
-}
+struct Table(comfy_table::Table);
 
 impl Table {
     fn new(heading: &[&str]) -> Self {
-        Self { rows: vec![heading.iter().map(ToString::to_string).collect()] }
+        let mut table = comfy_table::Table::new();
+        table.load_style(NOTHING).set_header(heading);
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 2));
+        }
+        Self(table)
     }
 
     /// Adds a row. Control characters are replaced.
     fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().map(|cell| plain(&cell)).collect());
+        self.0.add_row(cells.into_iter().map(|cell| plain(&cell)));
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "{}", self.0.trim_fmt())
     }
 }
 
@@ -300,23 +310,6 @@ pub(crate) fn json(value: &Value) -> String {
     format!("{value:#}\n").chars().map(escape).collect()
 }
 
-impl fmt::Display for Table {
-    /// Writes one line for each row, and pads each column to the width of its longest cell.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let columns = self.rows[0].len();
-        let width = |column: usize| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or_default()
-        };
-        let widths: Vec<_> = (0..columns).map(width).collect();
-        for row in &self.rows {
-            let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}"));
-            writeln!(f, "{}", cells.collect::<Vec<_>>().join("  ").trim_end())?;
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -333,5 +326,13 @@ mod tests {
         let mut table = Table::new(&["name", "n"]);
         table.row(["/a\u{1b}[2J".to_owned(), "1".to_owned()]);
         assert_eq!(table.to_string(), "name    n\n/a?[2J  1\n");
+    }
+
+    #[test]
+    fn a_wide_character_takes_two_columns_and_a_row_may_be_short() {
+        let mut table = Table::new(&["name", "n"]);
+        table.row(["\u{65e5}\u{672c}\u{8a9e}".to_owned(), "1".to_owned()]);
+        table.row(["a".to_owned()]);
+        assert_eq!(table.to_string(), "name    n\n\u{65e5}\u{672c}\u{8a9e}  1\na\n");
     }
 }

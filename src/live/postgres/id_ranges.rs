@@ -1,53 +1,39 @@
 //! [`IdRanges`]: the ids at which the relay must still look. A cursor would lose rows: id 2 can commit before id 1.
 
-use std::{collections::BTreeMap, ops::RangeInclusive};
+use std::{iter, ops::RangeInclusive};
+
+use rangemap::RangeInclusiveSet;
 
 use super::sql::array;
 
-/// A set of ids, as the first and the last one of each range. No two ranges touch.
+/// A set of ids, as ranges. No two ranges touch.
 #[derive(Debug, PartialEq)]
-pub(super) struct IdRanges(BTreeMap<i64, i64>);
+pub(super) struct IdRanges(RangeInclusiveSet<i64>);
 
 impl IdRanges {
     /// Returns the set of all ids. It leaves out the extremes, so that each id has two neighbours.
     pub(super) fn all() -> Self {
-        Self([(i64::MIN + 1, i64::MAX - 1)].into())
+        Self(iter::once(i64::MIN + 1..=i64::MAX - 1).collect())
     }
 
     pub(super) fn remove(&mut self, ids: RangeInclusive<i64>) {
-        let (from, to) = ids.into_inner();
-        while let Some((&first, &last)) = self.0.range(..=to).next_back()
-            && from <= last.min(to)
-        {
-            self.0.remove(&first);
-            let rests = [(first, from - 1), (to + 1, last)];
-            self.0.extend(rests.into_iter().filter(|(first, last)| first <= last));
-        }
+        self.0.remove(ids);
     }
 
     pub(super) fn insert(&mut self, id: i64) {
-        if self.contains(id) {
-            return;
-        }
-        let first = self.range_of(id - 1).map_or(id, |(first, _)| first);
-        let last = self.0.remove(&(id + 1)).unwrap_or(id);
-        self.0.insert(first, last);
+        self.0.insert(id..=id);
     }
 
     pub(super) fn contains(&self, id: i64) -> bool {
-        self.range_of(id).is_some()
+        self.0.contains(&id)
     }
 
     /// Returns two SQL arguments for the ids up to `highest`: the first ones of their ranges, and the last ones.
     pub(super) fn to_sql(&self, highest: i64) -> String {
-        let firsts = array(self.0.range(..=highest).map(|(first, _)| first));
-        let lasts = array(self.0.range(..=highest).map(|(_, &last)| last.min(highest)));
+        let ranges = || self.0.iter().take_while(|ids| *ids.start() <= highest);
+        let firsts = array(ranges().map(RangeInclusive::start));
+        let lasts = array(ranges().map(|ids| highest.min(*ids.end())));
         format!("{firsts}::bigint[], {lasts}::bigint[]")
-    }
-
-    fn range_of(&self, id: i64) -> Option<(i64, i64)> {
-        let (&first, &last) = self.0.range(..=id).next_back()?;
-        (id <= last).then_some((first, last))
     }
 }
 
@@ -77,5 +63,15 @@ mod tests {
             ranges.insert(id);
         }
         assert_eq!(ranges, IdRanges::all());
+    }
+
+    #[test]
+    fn the_arguments_for_sql_end_at_the_highest_id() {
+        let mut ranges = IdRanges::all();
+        ranges.remove(i64::MIN + 1..=0);
+        ranges.remove(3..=4);
+        ranges.remove(9..=9);
+        let [firsts, lasts] = [[1, 5], [2, 7]].map(|ids| array(ids.iter()));
+        assert_eq!(ranges.to_sql(7), format!("{firsts}::bigint[], {lasts}::bigint[]"));
     }
 }
