@@ -27,7 +27,7 @@ pub(crate) use saved::SavedLicenses;
 use crate::{
     base::{
         day::Day,
-        text_encoding::{Contents, compact, decode_or_latin_1},
+        text_encoding::{Contents, compact, decode},
     },
     proto::licensing::LicenseAnnouncement,
 };
@@ -106,7 +106,8 @@ impl License {
     /// trust all of these keys.
     ///
     /// The token may be the bytes of a file. Mail programs, editors and clipboards add line ends,
-    /// white space, byte order marks and quotation marks, or save UTF-16. None of that matters.
+    /// white space, byte order marks and quotation marks, or save UTF-16 with such a mark. None of that
+    /// matters.
     ///
     /// This does not check dates: see [`validity`](Self::validity).
     ///
@@ -222,6 +223,7 @@ fn clean(token: &[u8]) -> Result<String, InvalidLicense> {
     let text = compact(&token);
     match Contents::of(&token) {
         None | Some(Contents::License) => {}
+        Some(Contents::OtherEncoding) => return Err(InvalidLicense::Encoding),
         Some(other) => return Err(InvalidLicense::OtherFile { contents: other.name() }),
     }
     if text.matches(START).count() > 1 {
@@ -235,7 +237,7 @@ fn clean(token: &[u8]) -> Result<String, InvalidLicense> {
 
 /// Removes the comments of a file that has a token. One begins with `#`, at the start of a line or after a space.
 fn without_comments(file: &[u8]) -> Cow<'_, [u8]> {
-    let text = decode_or_latin_1(file);
+    let text = decode(file);
     if !text.contains('#') || !text.contains(START) {
         return file.into();
     }
@@ -317,6 +319,9 @@ pub enum InvalidLicense {
         /// The first such character.
         character: char,
     },
+    /// It is neither UTF-8, nor UTF-16 with a byte order mark.
+    #[error("this is {}", Contents::OtherEncoding.name())]
+    Encoding,
     /// It is another file, such as a key or a certificate.
     #[error("this is {contents}, not a licence")]
     OtherFile {
@@ -431,6 +436,7 @@ mod tests {
             lines.join("\n").into_bytes(),
             format!("> {}", lines.join("\r\n> ")).into_bytes(),
             format!("\u{feff}{token}\u{a0}\n").into_bytes(),
+            [b"# M\xfcller\r\n", token.as_bytes()].concat(),
             utf16,
         ] {
             let read = License::verify(&saved, &[vendor]).unwrap();
@@ -444,6 +450,9 @@ mod tests {
         let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
         assert_eq!(PublicKey::read(utf16(&public)), Ok(vendor));
         assert_eq!(SigningKey::read(utf16(&secret)).unwrap().public_key(), vendor);
+        assert_eq!(License::verify(utf16(&token), &[vendor]), Err(InvalidLicense::Encoding));
+        let unmarked = PublicKey::read(utf16(&vendor.to_string())).unwrap_err().to_string();
+        assert!(unmarked.ends_with("save it as UTF-8"), "{unmarked}");
         let refused = SigningKey::read(public).unwrap_err().to_string();
         assert!(
             refused.starts_with("this is a vendor's public key, not a vendor's secret key"),

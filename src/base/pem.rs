@@ -14,7 +14,7 @@ use std::{
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject};
 use thiserror::Error;
 
-use super::text_encoding::{Contents, decoded, repair_pem};
+use super::text_encoding::{Contents, decode, repair_pem};
 
 /// Reads the certificates in a PEM file, of which there must be at least one.
 ///
@@ -23,9 +23,9 @@ use super::text_encoding::{Contents, decoded, repair_pem};
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let bytes = read(path)?;
     let parse_all = |pem: &[u8]| CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let text = decoded(&bytes);
-    let begin_lines = count_begin_lines(&String::from_utf8_lossy(&text)).max(1);
-    let found = match parse_all(&text) {
+    let text = decode(&bytes);
+    let begin_lines = count_begin_lines(&text).max(1);
+    let found = match parse_all(text.as_bytes()) {
         Ok(found) if found.len() >= begin_lines => return Ok(found),
         Ok(_) => pem::Error::NoItemsFound,
         Err(error) => error,
@@ -49,7 +49,7 @@ fn count_begin_lines(text: &str) -> usize {
 /// Reads the first private key in a file.
 pub(crate) fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, PemError> {
     let bytes = read(path)?;
-    PrivateKeyDer::from_pem_slice(&decoded(&bytes)).or_else(|error| {
+    PrivateKeyDer::from_pem_slice(decode(&bytes).as_bytes()).or_else(|error| {
         let repaired = PrivateKeyDer::from_pem_slice(repair_pem(&bytes).as_bytes());
         repaired.map_err(|_| PemError::of(&bytes, PemKind::PrivateKey, error))
     })
@@ -124,7 +124,7 @@ impl PemKind {
             (Self::PrivateKey, Contents::Pkcs12) => "openssl pkcs12 -nocerts -nodes -in FILE",
             (Self::PrivateKey, Contents::EncryptedKey) => "openssl pkey -in FILE",
             (Self::PrivateKey, Contents::OpenSshKey) => "ssh-keygen -p -m PKCS8 -f FILE",
-            (_, Contents::Twice | Contents::Empty) => {
+            (_, Contents::Twice | Contents::Empty | Contents::OtherEncoding) => {
                 return format!("this is {}", contents.name());
             }
             _ => return format!("this is {}, not {}", contents.name(), self.name()),
@@ -207,6 +207,18 @@ mod tests {
         assert_eq!(expected.0.len(), 2);
         for (at, save) in saved.into_iter().enumerate() {
             assert_eq!(read(save), expected, "{at}");
+        }
+    }
+
+    #[test]
+    fn utf_16_without_a_byte_order_mark_is_refused_with_advice() {
+        let (chain, key) = pem();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, &utf16(&(chain + &key))[2..]).unwrap();
+        let errors =
+            [certificates(file.path()).unwrap_err(), private_key(file.path()).unwrap_err()];
+        for error in errors {
+            assert!(error.to_string().ends_with("save it as UTF-8"), "{error}");
         }
     }
 

@@ -1,46 +1,43 @@
 //! Reads text as mail programs, editors, clipboards and other systems save it.
 //!
 //! People copy licences, keys, certificates and secrets from one place to another. On the way
-//! something is added: a line end, a byte order mark, a no-break space, another encoding. This
+//! something is added: a line end, a byte order mark, a no-break space. This
 //! module removes it again. If it cannot, [`Contents`] names what the file holds instead.
 
 use std::borrow::Cow;
 
-/// Decodes the text of a file, without its byte order mark: UTF-8, or UTF-16 of either byte order.
-/// Returns `None` if the bytes are not text.
-pub(crate) fn decode(bytes: &[u8]) -> Option<Cow<'_, str>> {
-    match bytes {
-        [0xef, 0xbb, 0xbf, text @ ..] => str::from_utf8(text).ok().map(Cow::Borrowed),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // Some programs write UTF-16 without a BOM. Every other byte of ASCII text is zero then.
-        text if is_every_other_zero(text, 1) => utf16(text, u16::from_le_bytes),
-        text if is_every_other_zero(text, 0) => utf16(text, u16::from_be_bytes),
-        text => str::from_utf8(text).ok().map(Cow::Borrowed),
-    }
+use encoding_rs::UTF_8;
+
+/// Decodes the text of a file: as its byte order mark says, and without one as UTF-8. The mark is removed. Invalid bytes
+/// become U+FFFD, so a comment may be in any code page.
+pub(crate) fn decode(bytes: &[u8]) -> Cow<'_, str> {
+    UTF_8.decode(bytes).0
 }
 
-/// Converts the text of a file to UTF-8. Returns the bytes unchanged if they are not text.
-pub(crate) fn decoded(bytes: &[u8]) -> Cow<'_, [u8]> {
-    match decode(bytes) {
-        Some(Cow::Borrowed(text)) => text.as_bytes().into(),
-        Some(Cow::Owned(text)) => text.into_bytes().into(),
-        None => bytes.into(),
-    }
+/// Decodes as [`decode`] does, but returns `None` if any bytes are invalid.
+pub(crate) fn decode_exactly(bytes: &[u8]) -> Option<Cow<'_, str>> {
+    let (text, _, has_invalid_bytes) = UTF_8.decode(bytes);
+    (!has_invalid_bytes).then_some(text)
+}
+
+/// Returns whether a character shows that a file has an encoding which [`decode`] does not read. A code page leaves
+/// U+FFFD, and UTF-16 without a byte order mark leaves zeros.
+pub(crate) fn is_undecoded(c: char) -> bool {
+    matches!(c, '\0' | char::REPLACEMENT_CHARACTER)
 }
 
 /// Removes everything that was added to a token or a key, which holds neither white space nor
 /// quotation marks: line ends, marks, the `>` of a quoted mail, the `=` at the end of its lines,
 /// quotation marks, and the `\n` of a text in JSON.
 ///
-/// Bytes that are not text are read as Latin-1, so that a caller can name the wrong ones.
+/// [Undecoded](is_undecoded) characters within a line stay, so that the caller refuses the file.
 pub(crate) fn compact(bytes: &[u8]) -> String {
-    let text = decode_or_latin_1(bytes).replace("\\r", "\n").replace("\\n", "\n");
+    let text = decode(bytes).replace("\\r", "\n").replace("\\n", "\n");
     let mut compact = String::with_capacity(text.len());
     for line in text.split(['\n', '\r']) {
         let line = line.trim_start_matches(|c| c == '>' || is_blank(c));
         let line = line.trim_end_matches(is_blank).trim_end_matches('=');
-        compact.extend(line.chars().filter(|&c| !is_blank(c)));
+        compact.extend(line.chars().filter(|&c| !is_blank(c) || is_undecoded(c)));
     }
     compact.trim_matches(is_quotation_mark).to_owned()
 }
@@ -49,8 +46,8 @@ pub(crate) fn compact(bytes: &[u8]) -> String {
 /// lost or escaped line ends, stray blanks and mail quoting. Incomplete sections are skipped, so the result may be
 /// empty.
 pub(crate) fn repair_pem(bytes: &[u8]) -> String {
-    let text = decode_or_latin_1(bytes).replace("\\r", "\n").replace("\\n", "\n");
-    let visible = text.chars().filter(|&c| c.is_whitespace() || !is_blank(c));
+    let text = decode(bytes).replace("\\r", "\n").replace("\\n", "\n");
+    let visible = text.chars().filter(|&c| c.is_whitespace() || !is_blank(c) || is_undecoded(c));
     let text: String = visible.map(|c| if c.is_whitespace() { ' ' } else { c }).collect();
     let mut repaired = String::new();
     let mut rest = &*text;
@@ -88,6 +85,7 @@ pub(crate) enum Contents {
     EncryptedKey,
     License,
     OpenSshKey,
+    OtherEncoding,
     Pkcs12,
     PrivateKey,
     PublicKey,
@@ -113,7 +111,11 @@ impl Contents {
                 .then_some(Self::Document),
         };
         let text = || {
-            let text = compact(&bytes[..bytes.len().min(MAX_INSPECTED_BYTES)]);
+            let text = decode(bytes);
+            let text = compact(text[..text.floor_char_boundary(MAX_INSPECTED_BYTES)].as_bytes());
+            if text.contains(is_undecoded) {
+                return Some(Self::OtherEncoding);
+            }
             let begins = |(begin, contents): &(&str, Self)| {
                 let is_pem = begin.starts_with(DASHES);
                 let is_match = text.starts_with(begin) || is_pem && text.contains(begin);
@@ -135,6 +137,9 @@ impl Contents {
             Self::EncryptedKey => "an encrypted private key",
             Self::License => "a licence",
             Self::OpenSshKey => "a key for OpenSSH",
+            Self::OtherEncoding => {
+                "neither UTF-8, nor UTF-16 with a byte order mark: if it is the right file, save it as UTF-8"
+            }
             Self::Pkcs12 => "PKCS#12, not PEM",
             Self::PrivateKey => "a private key",
             Self::PublicKey => "a public key",
@@ -180,26 +185,6 @@ const BEGINNINGS: &[(&str, Contents)] = &[
 /// The first bytes of documents that are not text: PDF, and formats that are archives.
 const BINARY_DOCUMENTS: &[&[u8]] = &[b"%PDF", b"PK\x03\x04", b"\x1f\x8b"];
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<Cow<'_, str>> {
-    let (units, rest) = bytes.as_chunks();
-    let units: Vec<_> = units.iter().copied().map(unit).collect();
-    rest.is_empty().then(|| String::from_utf16(&units).ok().map(Cow::Owned)).flatten()
-}
-
-/// Returns whether every other byte is zero, beginning with the one at `first`, and no other byte is.
-fn is_every_other_zero(bytes: &[u8], first: usize) -> bool {
-    let is_as_expected = |(at, byte): (usize, &u8)| (at % 2 == first) == (*byte == 0);
-    bytes.len() >= 4
-        && bytes.len().is_multiple_of(2)
-        && bytes.iter().enumerate().all(is_as_expected)
-}
-
-pub(crate) fn decode_or_latin_1(bytes: &[u8]) -> Cow<'_, str> {
-    let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    let latin_1 = || text.iter().copied().map(char::from).collect::<String>().into();
-    decode(bytes).unwrap_or_else(latin_1)
-}
-
 fn is_quotation_mark(c: char) -> bool {
     matches!(c, '"' | '\'' | '`' | '<' | '>' | '\u{2018}'..='\u{201f}' | '\u{ab}' | '\u{bb}')
 }
@@ -221,8 +206,6 @@ mod tests {
         let lines: Vec<_> =
             text.as_bytes().chunks(20).map(|line| str::from_utf8(line).unwrap()).collect();
         let marked = format!("\u{feff}{text}");
-        let mut latin_1 = text.as_bytes().to_vec();
-        latin_1.push(0xa0);
         vec![
             text.into(),
             format!("{text}\n").into(),
@@ -237,9 +220,7 @@ mod tests {
             marked.clone().into(),
             utf16_of(&marked, u16::to_le_bytes),
             utf16_of(&marked, u16::to_be_bytes),
-            utf16_of(text, u16::to_le_bytes),
-            utf16_of(text, u16::to_be_bytes),
-            latin_1,
+            format!("{text}\0").into(),
         ]
     }
 
@@ -249,6 +230,19 @@ mod tests {
             assert_eq!(compact(&saved), TOKEN, "{}", saved.escape_ascii());
             assert_eq!(Contents::of(&saved), Some(Contents::License), "{}", saved.escape_ascii());
         }
+    }
+
+    #[test]
+    fn no_encoding_is_guessed() {
+        for text in [TOKEN, "-----BEGIN CERTIFICATE-----\nTUlJ\n-----END CERTIFICATE-----\n"] {
+            for unmarked in [utf16_of(text, u16::to_le_bytes), utf16_of(text, u16::to_be_bytes)] {
+                assert_ne!(compact(&unmarked), compact(text.as_bytes()));
+                assert_eq!(repair_pem(&unmarked), "");
+                assert_eq!(Contents::of(&unmarked), Some(Contents::OtherEncoding));
+            }
+        }
+        let latin_1 = [TOKEN.as_bytes(), b"\xa0"].concat();
+        assert_eq!(Contents::of(&latin_1), Some(Contents::OtherEncoding));
     }
 
     #[test]
@@ -314,7 +308,7 @@ mod tests {
             bytes.splice(at..at, piece[..step * 31 % (piece.len() + 1)].iter().copied());
             bytes.truncate(64);
             let (compact, _) = (compact(&bytes), Contents::of(&bytes));
-            assert!(!compact.contains(is_blank), "{}", bytes.escape_ascii());
+            assert!(!compact.contains(|c| is_blank(c) && c != '\0'), "{}", bytes.escape_ascii());
             let repaired = repair_pem(&bytes);
             assert_eq!(repair_pem(repaired.as_bytes()), repaired, "{}", bytes.escape_ascii());
         }

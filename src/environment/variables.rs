@@ -7,7 +7,7 @@ use std::{ffi::OsString, fmt::Display, fs, net::SocketAddr};
 
 use super::{keys, mistakes};
 use crate::{
-    base::text_encoding::{decode, decode_or_latin_1, is_blank},
+    base::text_encoding::{Contents, decode, decode_exactly, is_blank, is_undecoded},
     node::StartError,
     proto::SmallMap,
     server::Hosts,
@@ -216,7 +216,11 @@ impl Variables {
 /// Returns the text of the token file that the variable `name` names, unless it has a common mistake.
 pub(super) fn read_token(name: &str, path: &str) -> Result<String, StartError> {
     let text = read_text(name, path)?;
-    match mistakes::find(name.trim_end_matches("_FILE"), &keys::without_comments(&text)) {
+    let tokens = keys::without_comments(&text);
+    if tokens.contains(is_undecoded) {
+        return Err(invalid(name, format!("this is {}", Contents::OtherEncoding.name())));
+    }
+    match mistakes::find(name.trim_end_matches("_FILE"), &tokens) {
         Some(why) => Err(invalid(name, why)),
         None => Ok(text),
     }
@@ -227,7 +231,7 @@ pub(super) fn read_token(name: &str, path: &str) -> Result<String, StartError> {
 fn read_text(name: &str, path: &str) -> Result<String, StartError> {
     let bytes =
         fs::read(path).map_err(|error| invalid(name, format!("cannot read the file: {error}")))?;
-    Ok(decode_or_latin_1(&bytes).trim_matches(is_blank).to_owned())
+    Ok(decode(&bytes).trim_matches(is_blank).to_owned())
 }
 
 /// Returns whether a secret's file has only comments. Random bytes may begin with `#` too, but few are printable.
@@ -235,9 +239,9 @@ pub(super) fn has_only_comments(path: &str) -> bool {
     let Ok(bytes) = fs::read(path) else { return false };
     let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
     let foreign = bytes.iter().filter(|byte| !byte.is_ascii()).count();
-    let is_text =
-        decode(&bytes).is_some() || foreign <= bytes.len() / 5 && !bytes.iter().any(is_control);
-    is_text && keys::is_only_comments(decode_or_latin_1(&bytes).trim_matches(is_blank))
+    let is_text = decode_exactly(&bytes).is_some()
+        || foreign <= bytes.len() / 5 && !bytes.iter().any(is_control);
+    is_text && keys::is_only_comments(decode(&bytes).trim_matches(is_blank))
 }
 
 /// Returns the error that names a variable.

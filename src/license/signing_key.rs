@@ -33,7 +33,7 @@ impl SigningKey {
     }
 
     /// Reads a key from the bytes of a file. Line ends, white space and byte order marks do not
-    /// matter, nor does UTF-16.
+    /// matter. The file is UTF-8, or UTF-16 with such a mark.
     ///
     /// # Errors
     ///
@@ -113,6 +113,7 @@ impl InvalidKey {
     fn sentence(&self) -> String {
         let wanted = self.wanted.name();
         match self.found.filter(|found| *found != self.wanted) {
+            Some(found @ Contents::OtherEncoding) => format!("this is {}", found.name()),
             Some(found) => format!("this is {}, not {wanted}", found.name()),
             None => {
                 let begins = format!("it is one line that begins with {}", self.prefix);
@@ -124,7 +125,7 @@ impl InvalidKey {
 
 impl PublicKey {
     /// Reads a key from the bytes of a file. Line ends, white space and byte order marks do not
-    /// matter, nor does UTF-16.
+    /// matter. The file is UTF-8, or UTF-16 with such a mark.
     ///
     /// # Errors
     ///

@@ -90,6 +90,19 @@ async fn a_label_that_may_be_a_token_is_logged() {
 }
 
 #[tokio::test]
+async fn utf_16_without_a_byte_order_mark_is_refused_with_advice() {
+    let place = Place::new("unmarked");
+    let path = save(&place, "file", "");
+    fs::write(&path, OLD.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    let control = reserved_addr().to_string();
+    let token = [("CONTROL", &*control), ("CONTROL_TOKEN_FILE", &path)];
+    for variables in [&token[..], &[("SECRET_FILE", &path)]] {
+        let error = format!("{:?}", start(&place, variables).await.unwrap_err());
+        assert!(error.contains("byte order mark") && error.contains("as UTF-8"), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn a_comment_may_be_in_windows_1252() {
     let place = Place::new("code-page");
     let comment = b"# M\xfcller & S\xf6hne \x96 operations\r\n";

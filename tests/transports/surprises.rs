@@ -192,7 +192,7 @@ async fn a_posted_body_is_decoded_as_its_headers_say_or_refused() {
     assert_eq!(send(http, &[bytes], b"bytes").await.status, 200);
     assert_eq!(client.next().await, support::Received::Binary(b"bytes".to_vec()));
     for (header, status) in [
-        ("Content-Type: text/plain; charset=koi8-r", 415),
+        ("Content-Type: text/plain; charset=utf-7", 415),
         ("Content-Encoding: br", 415),
         ("Content-Encoding: gzip", 400),
     ] {

@@ -12,7 +12,7 @@ use ureq::{
 use crate::{
     proxy::EnvProxy,
     show::plain,
-    text_encoding::{Contents, decoded, is_blank, repair_pem},
+    text_encoding::{Contents, decode, is_blank, repair_pem},
 };
 
 /// The response timeout. It is longer than the time that a node waits for its peers.
@@ -164,7 +164,7 @@ fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Box<dyn Error>
         };
         parse_pem(pem).filter_map(certificate).collect()
     };
-    let mut found = parse_certificates(&decoded(&pem));
+    let mut found = parse_certificates(decode(&pem).as_bytes());
     if found.is_empty() {
         found = parse_certificates(repair_pem(&pem).as_bytes());
     }

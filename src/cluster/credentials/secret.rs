@@ -26,7 +26,7 @@ use tracing::warn;
 use super::keys::random_bytes;
 use crate::base::{
     system::files::{self, Access},
-    text_encoding::{decode, is_blank},
+    text_encoding::{decode_exactly, is_blank},
 };
 
 pub(in crate::cluster) use self::place::encode;
@@ -49,6 +49,7 @@ impl Secret {
     pub(crate) fn from_bytes(bytes: Vec<u8>) -> Result<Self, InvalidSecret> {
         match bytes.len() {
             0..Self::MIN_BYTES => Err(InvalidSecret::TooShort { bytes: bytes.len() }),
+            _ if is_unmarked_utf16(&bytes) => Err(InvalidSecret::UnmarkedUtf16),
             Self::MIN_BYTES..=Self::MAX_BYTES => Ok(Self(bytes)),
             _ => Err(InvalidSecret::TooLong),
         }
@@ -80,7 +81,7 @@ impl Secret {
     /// have become. It accepts nodes that have one of those, and they accept it (see
     /// [`Identity`](crate::cluster::credentials::identity::TlsIdentity)).
     pub(crate) fn forms(self) -> Vec<Self> {
-        let text = decode(&self.0).filter(|text| text.chars().all(is_text_char));
+        let text = decode_exactly(&self.0).filter(|text| text.chars().all(is_text_char));
         let text = text.map(|text| text.trim_matches(is_blank).replace("\r\n", "\n"));
         let mut forms = vec![self];
         let text = text.unwrap_or_default();
@@ -183,6 +184,8 @@ pub(crate) enum InvalidSecret {
     ShortPassphrase { bytes: usize },
     #[error("it has {bytes} bytes, and needs at least 16 random ones")]
     TooShort { bytes: usize },
+    #[error("it is UTF-16 without a byte order mark: save the same text as UTF-8")]
+    UnmarkedUtf16,
 }
 
 /// Why there is no secret. The node was not started, and no secret was changed.
@@ -225,6 +228,16 @@ const SALT: &[u8] = b"exosphere/v1 passphrase\0";
 /// ends.
 fn is_text_char(c: char) -> bool {
     !c.is_control() || matches!(c, '\n' | '\r' | '\t')
+}
+
+/// Returns whether every other byte is zero, and the rest is text. Such bytes must not pass for random ones: their node
+/// would not meet the nodes that have the same text as UTF-8.
+fn is_unmarked_utf16(bytes: &[u8]) -> bool {
+    let (pairs, rest) = bytes.as_chunks::<2>();
+    let is_zero_and_text = |zero: u8, letter: u8| zero == 0 && is_text_char(letter.into());
+    let is_big_endian = pairs.iter().all(|&[first, second]| is_zero_and_text(first, second));
+    let is_little_endian = pairs.iter().all(|&[first, second]| is_zero_and_text(second, first));
+    rest.is_empty() && (is_big_endian || is_little_endian)
 }
 
 impl Access {
@@ -492,6 +505,17 @@ mod tests {
         }
         let lines = |end: &str| forms(["first line", "second line", ""].join(end).as_bytes());
         assert!(lines("\n").iter().all(|form| lines("\r\n").contains(form)));
+    }
+
+    #[test]
+    fn utf_16_without_a_byte_order_mark_is_refused_but_other_zeros_are_not() {
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            let saved = "a secret of our own\r\n".encode_utf16().flat_map(order).collect();
+            assert_eq!(Secret::from_bytes(saved), Err(InvalidSecret::UnmarkedUtf16));
+        }
+        for binary in [[0, 0].repeat(16), [7, 0].repeat(16), b"\0abc".repeat(8)] {
+            assert_eq!(forms(&binary), [Secret(binary)]);
+        }
     }
 
     #[test]

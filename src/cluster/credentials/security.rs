@@ -31,7 +31,8 @@ use crate::base::{
 /// form shows no secret.
 ///
 /// A secret may be text. Then a line end, a byte order mark or white space around it, or UTF-16 instead
-/// of UTF-8, does not matter: nodes that have the same text are one cluster.
+/// of UTF-8, does not matter: nodes that have the same text are one cluster. UTF-16 without a byte order mark is
+/// refused.
 ///
 /// # Examples
 ///

@@ -3,6 +3,7 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use encoding_rs::Encoding;
 use flate2::read::MultiGzDecoder;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use thiserror::Error;
@@ -38,19 +39,26 @@ pub(in crate::server) fn read(
         let (name, value) = piece.split_once('=')?;
         name.trim().eq_ignore_ascii_case("charset").then(|| value.trim().trim_matches('"'))
     });
-    let text = match charset.map(str::to_ascii_lowercase).as_deref() {
+    match charset.map(str::to_ascii_lowercase).as_deref() {
+        // ASCII is a part of UTF-8, although `encoding_rs` takes its labels for Windows-1252.
         None | Some("" | "utf-8" | "utf8" | "us-ascii" | "ascii") => {
-            return Ok(Message::from_utf8(body.clone()).unwrap_or_else(|_| Message::binary(body)));
+            Ok(Message::from_utf8(body.clone()).unwrap_or_else(|_| Message::binary(body)))
         }
-        Some("iso-8859-1" | "iso8859-1" | "iso_8859-1" | "latin1" | "windows-1252" | "cp1252") => {
-            body.iter().map(|&byte| from_windows_1252(byte)).collect()
-        }
-        Some(label @ ("utf-16" | "utf-16le" | "utf-16be")) => read_utf_16(label, &body)?,
-        Some(other) => return Err(ContentError::Charset(other.to_owned())),
-    };
-    match text.len() {
-        bytes if bytes > limit_bytes => Err(ContentError::TooLong(limit_bytes)),
-        _ => Ok(Message::text(text)),
+        Some(charset) => decode(charset, &body, limit_bytes),
+    }
+}
+
+/// Decodes a text as browsers do: by its byte order mark, and without one by `charset`.
+fn decode(charset: &str, body: &[u8], limit_bytes: usize) -> Result<Message, ContentError> {
+    let declared = Encoding::for_label_no_replacement(charset.as_bytes())
+        .ok_or_else(|| ContentError::Charset(charset.to_owned()))?;
+    let (text, encoding, has_invalid_bytes) = declared.decode(body);
+    if has_invalid_bytes {
+        Err(ContentError::Damaged(encoding.name()))
+    } else if text.len() > limit_bytes {
+        Err(ContentError::TooLong(limit_bytes))
+    } else {
+        Ok(Message::text(text.into_owned()))
     }
 }
 
@@ -106,37 +114,6 @@ fn codings(headers: &HeaderMap) -> impl Iterator<Item = &str> {
         ["", "identity", "utf-8", "utf8"].iter().any(|none| coding.eq_ignore_ascii_case(none))
     };
     codings.filter(move |coding| !is_none(coding))
-}
-
-/// Decodes a Windows-1252 byte. An undefined byte maps to the same code point, as in browsers.
-fn from_windows_1252(byte: u8) -> char {
-    const HIGH: [char; 32] = [
-        '\u{20ac}', '\u{81}', '\u{201a}', '\u{192}', '\u{201e}', '\u{2026}', '\u{2020}',
-        '\u{2021}', '\u{2c6}', '\u{2030}', '\u{160}', '\u{2039}', '\u{152}', '\u{8d}', '\u{17d}',
-        '\u{8f}', '\u{90}', '\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}', '\u{2022}', '\u{2013}',
-        '\u{2014}', '\u{2dc}', '\u{2122}', '\u{161}', '\u{203a}', '\u{153}', '\u{9d}', '\u{17e}',
-        '\u{178}',
-    ];
-    match byte {
-        0x80..0xa0 => HIGH[usize::from(byte - 0x80)],
-        _ => char::from(byte),
-    }
-}
-
-/// Decodes UTF-16. The byte order is that of the byte order mark, otherwise that of the label,
-/// otherwise little-endian, as in browsers.
-fn read_utf_16(label: &str, body: &[u8]) -> Result<String, ContentError> {
-    let (is_big_endian, units) = match body {
-        [0xfe, 0xff, rest @ ..] => (true, rest),
-        [0xff, 0xfe, rest @ ..] => (false, rest),
-        _ => (label == "utf-16be", body),
-    };
-    let (units, rest) = units.as_chunks::<2>();
-    let unit = |pair: &[u8; 2]| {
-        if is_big_endian { u16::from_be_bytes(*pair) } else { u16::from_le_bytes(*pair) }
-    };
-    let text = char::decode_utf16(units.iter().map(unit)).collect::<Result<String, _>>();
-    text.ok().filter(|_| rest.is_empty()).ok_or(ContentError::Damaged("UTF-16"))
 }
 
 /// The largest window, as a power of two, that a body compressed with zstd may need: 8 MiB, as in
@@ -230,14 +207,28 @@ mod tests {
         ] {
             assert_eq!(read(charset, body), Ok(Message::text("\u{1f600}")), "{charset}");
         }
-        assert_eq!(read("utf-16", b"\x3d\xd8"), Err(ContentError::Damaged("UTF-16")));
-        assert_eq!(read("utf-16", b"a"), Err(ContentError::Damaged("UTF-16")));
-        let unknown = read("KOI8-R", b"a").unwrap_err();
-        assert_eq!(unknown.status(), StatusCode::UNSUPPORTED_MEDIA_TYPE);
+        assert_eq!(read("utf-16", b"\x3d\xd8"), Err(ContentError::Damaged("UTF-16LE")));
+        assert_eq!(read("utf-16", b"a"), Err(ContentError::Damaged("UTF-16LE")));
+        assert_eq!(read("KOI8-R", b"\xc4\xc1"), Ok(Message::text("\u{434}\u{430}")));
+        for unknown in ["UTF-7", "ISO-2022-KR"] {
+            let refused = read(unknown, b"a").unwrap_err();
+            assert_eq!(refused.status(), StatusCode::UNSUPPORTED_MEDIA_TYPE, "{unknown}");
+        }
         let long = [0xe9; 60];
         let latin = headers(&[("content-type", "text/plain;charset=latin1")]);
         let long = super::read(&latin, Bytes::copy_from_slice(&long), 100);
         assert_eq!(long, Err(ContentError::TooLong(100)), "the text is longer as UTF-8");
+    }
+
+    #[test]
+    fn a_body_in_utf_8_or_ascii_stays_as_it_is() {
+        for content_type in ["text/plain", "text/plain;charset=utf-8", "text/plain;charset=ASCII"] {
+            let text = "\u{feff}caf\u{e9}";
+            assert_eq!(read_as(content_type, text.as_bytes()), Ok(Message::text(text)));
+            for other in [&b"caf\xe9"[..], b"\xff\xfea\0"] {
+                assert_eq!(read_as(content_type, other), Ok(Message::binary(other)));
+            }
+        }
     }
 
     #[test]
