@@ -89,7 +89,7 @@ const START: &str = "EXO1.";
 /// | `license_refusal` | a node was refused lately, and no seat is free |
 /// | `license_file` | the licence file is missing or invalid. The known licences stay in force |
 /// | `license_unverified` | a peer has a licence that this node's keys do not verify |
-/// | `license_excluded` | nodes of version 0.1.0 have cut this node off |
+/// | `license_excluded` | peers count this node as one too many, and have cut it off |
 #[derive(Clone)]
 pub struct License {
     token: Arc<str>,

@@ -230,7 +230,7 @@ impl Gossip {
     ///
     /// If the future is dropped, part of the announcement may not be sent.
     pub(crate) async fn announce_licenses(&self, announcement: &LicenseAnnouncement) {
-        self.set_entries(&announcement.all_entries()).await;
+        self.set_entries(&announcement.entries()).await;
     }
 
     /// Announces that this node is leaving, and waits briefly until the other members are notified.

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use self::{
     audit::{Cause, LicenseAudit},
-    peers::{activity_of, announced_licenses, is_admitted, limit_of},
+    peers::{activity_of, announced_licenses, is_admitted},
     refused_peers::RefusedPeers,
     reports::Logged,
 };
@@ -272,8 +272,7 @@ impl LicenseEnforcer {
     ) {
         announcements.remove(&self.own);
         for (&node, announcement) in &announcements {
-            let is_refused =
-                announcement.status.is_some_and(|status| status.activity == Activity::Refused);
+            let is_refused = announcement.status.activity == Activity::Refused;
             if let Some(&addr) = self.node_addrs.get(&node).filter(|_| is_refused) {
                 self.refusals.note(node, addr, millis(clock::calendar()), clock::now());
             }
@@ -338,11 +337,11 @@ impl LicenseEnforcer {
         later.truncate(LicenseAnnouncement::MAX_LATER);
         let spare = self.licenses.seats(wall).spare;
         let limit = self.retained_seats.get().saturating_add(spare);
-        let mut announcement = LicenseAnnouncement::new(self.seat_allocator.claim().clone(), token);
-        announcement.later = later;
         let mut status = Status::new(self.activity(), limit, self.usage.peak());
         status.spare_until_ms = self.spare_until_ms;
-        announcement.status = Some(status);
+        let mut announcement =
+            LicenseAnnouncement::new(self.seat_allocator.claim().clone(), status, token);
+        announcement.later = later;
         let in_force =
             self.licenses.in_force(wall).filter(|_| status.activity == Activity::Deciding);
         announcement.offer = in_force.map(|license| Arc::from(license.to_string()));
@@ -408,7 +407,7 @@ impl LicenseEnforcer {
             now,
         );
         for (&node, announcement) in &self.last_announcements {
-            self.seat_allocator.handle_limit(node, limit_of(announcement));
+            self.seat_allocator.handle_limit(node, announcement.status.limit);
         }
     }
 
@@ -435,10 +434,6 @@ impl LicenseEnforcer {
         let Seats { regular: seats, spare } = self.licenses.seats(wall);
         let is_active = self.seat_allocator.standing() == SeatState::Active;
         self.retained_seats = if is_active { self.retained_seats.max(seats) } else { seats };
-        // Nodes of earlier versions know no spare seats, and would cut this one off.
-        let peers_know_spare_seats =
-            self.serving_peers().all(|node| self.last_announcements[&node].status.is_some());
-        let spare = if peers_know_spare_seats { spare } else { 0 };
         self.seat_allocator
             .set_allowance(SeatLimit::new(seats, self.retained_seats).with_spare(spare));
     }
@@ -455,18 +450,6 @@ impl LicenseEnforcer {
             self.peaks.merge(&announcement.peaks);
         }
         let Some(license) = self.licenses.in_force(wall) else { return };
-        // Nodes of earlier versions announce only the peak of their current licence.
-        let token = license.to_string();
-        let with_same_license = self
-            .last_announcements
-            .values()
-            .filter(|announcement| announcement.token.as_deref() == Some(&*token));
-        for status in with_same_license
-            .filter(|announcement| announcement.peaks.is_empty())
-            .filter_map(|announcement| announcement.status)
-        {
-            self.usage.handle_peak(status.peak);
-        }
         self.usage.handle_peak(self.peaks.of(license));
         if self.activity() == Activity::Serving {
             self.peaks.note(license, self.usage.peak(), millis(wall));
@@ -655,8 +638,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_start_waits_a_while_for_the_place_of_a_node_that_starts_too() {
         let rival = NodeId::from_bits(2);
-        let mut announcement = LicenseAnnouncement::new("5,0,0".parse().unwrap(), None);
-        announcement.status = Some(Status::new(Activity::Deciding, 1, 0));
+        let status = Status::new(Activity::Deciding, 1, 0);
+        let announcement = LicenseAnnouncement::new("5,0,0".parse().unwrap(), status, None);
         let prepare = |enforcer: &mut LicenseEnforcer, facts: &mut ClusterFacts, _| {
             facts.members.insert(rival, (([127, 0, 0, 1], 1).into(), None));
             enforcer.handle_announcements([(rival, announcement.clone())].into());

@@ -1,6 +1,6 @@
 //! Which licences operators have installed or removed.
 //!
-//! A removed licence is still in files, in stores and on nodes of earlier versions. So nodes pass the removal on, and
+//! A removed licence is still in files, in stores and on nodes that were away. So nodes pass the removal on, and
 //! keep it. Installing the licence again outranks the removal.
 
 use std::fmt;

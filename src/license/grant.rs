@@ -46,7 +46,7 @@ pub struct Grant {
     /// When it was issued, in milliseconds since 1970. Of the licences in force, the one that was issued last
     /// applies. [`Grant::new`] sets the current time, so begin each renewal with that function.
     ///
-    /// Licences of earlier versions have none, and so has a grant that is read from JSON without this field. They apply
+    /// Licences that were issued without this field have none, and so has a grant from JSON that lacks it. They apply
     /// only if no other is in force.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issued_ms: Option<u64>,

@@ -7,7 +7,7 @@ const PEAKS: &str = "peaks ";
 
 /// The cluster's tokens, the decisions of its operators and its peaks, all unchecked.
 ///
-/// As text, each token has a line, and so have the other two. Earlier versions skip those as invalid tokens.
+/// As text, each token has a line, and so have the other two. A stored file may lack those two.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct SavedLicenses {
     pub(crate) tokens: Vec<String>,

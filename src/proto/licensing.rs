@@ -48,11 +48,6 @@ use crate::{id::NodeId, proto::SmallMap};
 pub use announcement::{Activity, LicenseAnnouncement, Status};
 pub use seat_request::{InvalidSeatRequest, SeatRequest};
 pub use usage::Usage;
-#[doc(hidden)] // The released names.
-pub use {
-    InvalidSeatRequest as InvalidClaim, LicenseAnnouncement as Papers, SeatLimit as Allowance,
-    SeatRequest as Claim, SeatState as Standing,
-};
 
 /// How long a node looks for others before it requests a seat: at least two rounds of gossip.
 pub const LOOK: Duration = Duration::from_secs(1);
@@ -65,13 +60,6 @@ const CONTESTED_PROBATION: Duration = Duration::from_secs(6);
 
 /// How long after finding its cluster a node delays its decisions for members whose seat requests it has not received.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The released name of [`TIMEOUT`].
-#[deprecated(note = "use `TIMEOUT`")]
-pub const PATIENCE: Duration = TIMEOUT;
-
-/// How long nodes of earlier versions keep the seat of a lost node.
-pub const HOLD: Duration = Duration::from_secs(60);
 
 /// How long an active node may be over the limit before it must give up its seat.
 pub const GRACE: Duration = Duration::from_secs(30);

@@ -265,7 +265,7 @@ async fn a_push_with_an_invalid_id_ends_the_connection_and_the_session_goes_on()
 async fn a_patient_client_confirms_on_demand_and_before_it_leaves_in_time() {
     let node = chat(&Place::new("patient")).await;
     let (http, room) = (serve(&node), node.topic(ROOM).unwrap());
-    let mut client = Postman::with(http, "&X-Exosphere-Patient=1").await;
+    let mut client = Postman::with(http, "&X-Exosphere-Patient=2").await;
     let mut receipt = room.publish("first").await.unwrap();
     assert_eq!(client.next().await["message"], "first");
     let mark = client.next().await;
@@ -288,7 +288,7 @@ async fn a_patient_client_confirms_on_demand_and_before_it_leaves_in_time() {
     within(TIMEOUT, "the client has confirmed without a mark", receipt.settled()).await;
 }
 
-/// Goal: answers cost no marks, yet a client never confirms one that it lacks. An older script gets marks.
+/// Goal: answers cost no marks, yet a client never confirms one that it lacks.
 #[tokio::test]
 async fn a_patient_client_confirms_answers_late_in_time() {
     let (sender, mut receipts) = tokio::sync::mpsc::unbounded_channel();
@@ -317,12 +317,6 @@ async fn a_patient_client_confirms_answers_late_in_time() {
         client.confirm(&mark).await;
     };
 
-    let mut older = Postman::with(http, "&X-Exosphere-Patient=1").await;
-    for number in 1..=2 {
-        ask(&mut older, number).await;
-        confirm(&mut older).await;
-    }
-
     let mut client = Postman::with(http, "&X-Exosphere-Patient=2").await;
     ask(&mut client, 3).await;
     confirm(&mut client).await;
@@ -342,8 +336,8 @@ async fn a_patient_client_confirms_answers_late_in_time() {
 async fn a_patient_client_confirms_promptly_after_a_reconnect_in_time() {
     let node = chat(&Place::new("unsteady")).await;
     let (http, room) = (serve(&node), node.topic(ROOM).unwrap());
-    let first = Postman::with(http, "&X-Exosphere-Patient=1").await;
-    let mut client = Postman::again(http, &first, "&X-Exosphere-Patient=1").await;
+    let first = Postman::with(http, "&X-Exosphere-Patient=2").await;
+    let mut client = Postman::again(http, &first, "&X-Exosphere-Patient=2").await;
     for _ in 0..3 {
         room.publish("m").await.unwrap();
         assert_eq!(client.next().await["message"], "m");

@@ -21,7 +21,7 @@ pub(crate) struct Access {
 #[cfg(unix)]
 mod unix {
     use std::{
-        fs::{self, DirBuilder, File, OpenOptions},
+        fs::{DirBuilder, File, OpenOptions},
         io,
         os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
         path::{Path, PathBuf},
@@ -81,11 +81,6 @@ mod unix {
         }))
     }
 
-    /// Returns whether `path` exists and belongs to another user.
-    pub(crate) fn is_of_another_user(path: &Path) -> bool {
-        fs::metadata(path).is_ok_and(|facts| facts.uid() != geteuid().as_raw())
-    }
-
     /// Returns the directory that `XDG_RUNTIME_DIR` usually names, if it exists.
     pub(crate) fn usual_runtime_dir() -> Option<PathBuf> {
         let user = geteuid().as_raw();
@@ -135,10 +130,6 @@ mod windows {
     /// Returns `None`: access control lists are not read.
     pub(crate) fn access_to(_: &File) -> io::Result<Option<Access>> {
         Ok(None)
-    }
-
-    pub(crate) fn is_of_another_user(_: &Path) -> bool {
-        false
     }
 
     pub(crate) fn usual_runtime_dir() -> Option<PathBuf> {

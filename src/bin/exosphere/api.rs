@@ -80,14 +80,6 @@ impl Api {
         self.read(request.header("Authorization", format!("Bearer {}", self.token)).call())
     }
 
-    /// Sends a `GET` request for a path that older versions lack. Returns `None` if this node lacks it.
-    pub(crate) fn get_if_served(&self, path: &str) -> Result<Option<Value>, Box<dyn Error>> {
-        match self.get(path, &[]) {
-            Err(error) if error.downcast_ref().is_some_and(Refused::is_not_found) => Ok(None),
-            answer => answer.map(Some),
-        }
-    }
-
     /// Sends a `PUT` request with the bytes of a text file.
     pub(crate) fn put(&self, path: &str, body: &[u8]) -> Result<Value, Box<dyn Error>> {
         let request = self.agent.put(format!("{}/api/v1/{path}", self.base));
@@ -147,7 +139,7 @@ impl Api {
             (_, Some(detail)) if status == StatusCode::GONE => {
                 Err(Unreachable(format!("{endpoint_label}: {}", plain(detail))).into())
             }
-            (_, Some(detail)) => Err(Refused { status, detail: plain(detail) }.into()),
+            (_, Some(detail)) => Err(format!("{status}: {}", plain(detail)).into()),
         }
     }
 }
@@ -180,20 +172,6 @@ fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, Box<dyn Error>
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Unreachable(String);
-
-/// The error with which a node has answered a request.
-#[derive(Debug, thiserror::Error)]
-#[error("{status}: {detail}")]
-struct Refused {
-    status: StatusCode,
-    detail: String,
-}
-
-impl Refused {
-    fn is_not_found(&self) -> bool {
-        self.status == StatusCode::NOT_FOUND
-    }
-}
 
 /// The error for an invalid URL. The URL may include a token, so the error does not show it.
 const NO_URL: &str =

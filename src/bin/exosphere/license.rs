@@ -24,18 +24,15 @@ const DAY_SECONDS: u64 = 86_400;
 
 /// Returns the licence and the seats as text, or the licence in force as JSON.
 pub(crate) fn describe(api: &Api, json: bool) -> Result<String, Box<dyn Error>> {
-    let licensing = api.get_if_served("licensing")?;
+    let licensing = api.get("licensing", &[])?;
     if json {
         let mut license = api.get("license", &[])?;
-        if let (Some(fields), Some(licensing)) = (license.as_object_mut(), licensing) {
+        if let Some(fields) = license.as_object_mut() {
             fields.insert("licensing".to_owned(), licensing);
         }
         return Ok(show::json(&license));
     }
-    Ok(match licensing {
-        Some(licensing) => report(&licensing) + &warnings(&api.get("cluster", &[])?),
-        None => report_of_older_node(&api.get("license", &[])?),
-    })
+    Ok(report(&licensing) + &warnings(&api.get("cluster", &[])?))
 }
 
 /// Installs the licence in `file`, or that on standard input if `file` is `-`. Returns the node's answer.
@@ -44,10 +41,7 @@ pub(crate) fn describe(api: &Api, json: bool) -> Result<String, Box<dyn Error>> 
 /// a terminal must confirm the installation, unless `is_sure` is true.
 pub(crate) fn install(api: &Api, file: &Path, is_sure: bool) -> Result<Value, Box<dyn Error>> {
     let token = read(file).map_err(|error| format!("{}: {error}", file.display()))?;
-    if api.get_if_served("licensing")?.is_none() {
-        return Err("this node's version takes a licence only when it starts".into());
-    }
-    // The installation reports each error again, and records it in the audit log. Older nodes have no such check.
+    // The installation reports each error again, and records it in the audit log.
     let checked = api.post_file("license/check", &token).unwrap_or_default();
     let losses: Vec<_> = items(&checked["losses"]).map(text).collect();
     for loss in &losses {
@@ -130,15 +124,6 @@ fn report(licensing: &Value) -> String {
         }
     }
     output
-}
-
-/// Formats the answer of a node that reports nothing but a licence in force.
-fn report_of_older_node(license: &Value) -> String {
-    if license.is_null() {
-        return "no licence is in force: this node's version does not report why, or whether it needs one\n"
-            .to_owned();
-    }
-    terms(license)
 }
 
 /// Says whether a licence is in force, and why not.

@@ -164,7 +164,7 @@ pub(crate) fn handlers(list: &Value) -> String {
         table.row([
             text(&handler["channel"]),
             text(&handler["name"]),
-            text(handler.get("calls").unwrap_or_else(|| &handler["runs"])),
+            text(&handler["calls"]),
             format!("{:.2}", handler["per_second"].as_f64().unwrap_or_default()),
             text(&handler["refused"]),
             text(&handler["failed"]),
@@ -180,9 +180,6 @@ pub(crate) fn handlers(list: &Value) -> String {
 /// Names each node whose records a list of calls lacks.
 fn missing_records(list: &Value) -> String {
     let mut output = unanswered(list);
-    for node in items(&list["outdated"]) {
-        output += &format!("node {} is too old to record calls: see its log\n", text(node));
-    }
     for node in items(&list["gone"]) {
         output +=
             &format!("node {} is gone, and its records are missing: see its log\n", text(node));

@@ -249,8 +249,8 @@ fn set_lifetime(params: &mut CertificateParams) {
     params.not_after = date_time_ymd(9999, 12, 31);
 }
 
-/// The time at which certificates that are derived from a secret are checked, whatever the clock shows. Those
-/// of the first version are valid from 2020 to 2120.
+/// The time at which certificates that are derived from a secret are checked, whatever the clock shows.
+/// [`explained`] recognizes it in an error.
 #[derive(Debug)]
 struct AnyTime;
 
@@ -422,9 +422,8 @@ mod tests {
         assert_ne!(a.authorities, identity(1, "game").authorities);
     }
 
-    /// Returns whether a node of the first version accepts another one at this time. Such a node has one
-    /// authority, and checks dates.
-    fn is_accepted_by_released(trusting: &Keys, other: &TlsIdentity, seconds: u64) -> bool {
+    /// Returns whether a verifier with only the authority of these keys accepts a node at this time.
+    fn is_accepted_by(trusting: &Keys, other: &TlsIdentity, seconds: u64) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(authority(trusting).unwrap().1).unwrap();
         let (roots, provider) = (Arc::new(roots), provider());
@@ -446,14 +445,14 @@ mod tests {
         let (plain, with_line_end, other) = (keys(1, "chat"), keys(2, "chat"), keys(3, "chat"));
         let forms = [plain.clone(), with_line_end.clone()];
         let node = TlsIdentity::derive(&forms, std::slice::from_ref(&other)).unwrap();
-        assert!(is_accepted_by_released(&plain, &node, TODAY));
-        assert!(is_accepted_by_released(&with_line_end, &node, TODAY));
-        assert!(!is_accepted_by_released(&other, &node, TODAY), "the node does not have `other`");
-        assert!(!is_accepted_by_released(&keys(2, "game"), &node, TODAY));
+        assert!(is_accepted_by(&plain, &node, TODAY));
+        assert!(is_accepted_by(&with_line_end, &node, TODAY));
+        assert!(!is_accepted_by(&other, &node, TODAY), "the node does not have `other`");
+        assert!(!is_accepted_by(&keys(2, "game"), &node, TODAY));
         // The largest case: four secrets in four forms each, of which only the last one fits.
         let many: Vec<_> = (1..=16).map(|secret| keys(secret, "chat")).collect();
         let most = TlsIdentity::derive(&many[..4], &many[4..]).unwrap();
-        assert!(is_accepted_by_released(&many[3], &most, TODAY));
+        assert!(is_accepted_by(&many[3], &most, TODAY));
         let last = TlsIdentity::derive(
             &[keys(20, "chat"), keys(21, "chat"), keys(22, "chat"), many[15].clone()],
             &[],
@@ -472,20 +471,13 @@ mod tests {
 
     /// Goal: nodes that share a secret accept each other, whatever time their clocks show.
     #[test]
-    fn a_certificate_of_a_secret_is_valid_at_any_time_in_every_version() {
+    fn a_certificate_of_a_secret_is_valid_at_any_time() {
         let keys = keys(1, "chat");
         let node = TlsIdentity::derive(&[keys.clone(), self::keys(2, "chat")], &[]).unwrap();
         const YEAR_2500: u64 = 16_725_225_600;
         for seconds in [0, 1_000_000, TODAY, YEAR_2500] {
-            assert!(is_accepted_by_released(&keys, &node, seconds), "{seconds}");
+            assert!(is_accepted_by(&keys, &node, seconds), "{seconds}");
         }
-        let released = TlsIdentity::for_tests(&keys, |params| {
-            params.not_before = date_time_ymd(2020, 1, 1);
-            params.not_after = date_time_ymd(2120, 1, 1);
-        });
-        assert!(!is_accepted_by_released(&keys, &released, 0));
-        let now = node.clock.current_time().unwrap();
-        assert!(is_accepted_by_released(&keys, &released, now.as_secs()));
     }
 
     #[test]

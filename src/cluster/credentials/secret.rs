@@ -99,14 +99,9 @@ impl Secret {
     ///
     /// The whole file is the secret, including a line end. See [`forms`](Self::forms).
     pub(crate) fn load_or_create(path: &Path) -> Result<Self, SecretError> {
-        Self::load_or_store(path, &Self(random_bytes::<{ Self::NEW_BYTES }>().to_vec()))
-    }
-
-    /// Returns the secret in the file at `path`. If the file is missing, it is created with this secret.
-    fn load_or_store(path: &Path, secret: &Self) -> Result<Self, SecretError> {
         match Self::load(path) {
             Err(SecretError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-                secret.store(path)?;
+                Self(random_bytes::<{ Self::NEW_BYTES }>().to_vec()).store(path)?;
                 Self::load(path)
             }
             loaded => loaded,

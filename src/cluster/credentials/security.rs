@@ -100,8 +100,8 @@ impl Security {
     /// Uses a secret of this user on this machine. This is the default.
     ///
     /// The secret is in the file `$HOME/.local/state/exosphere/<cluster>.secret`, which the node creates if
-    /// it is missing. Any secret that an earlier version has left in `$XDG_RUNTIME_DIR/exosphere` is used as
-    /// well. No other machine knows the secret, so a node that others can reach does not start with it.
+    /// it is missing. If the node cannot use that file, it logs a warning and uses `$XDG_RUNTIME_DIR/exosphere`.
+    /// No other machine knows the secret, so a node that others can reach does not start with it.
     ///
     /// On Windows, the folder is `%USERPROFILE%\.local\state\exosphere`, and the node does not check access rights.
     pub fn auto() -> Self {
@@ -223,11 +223,7 @@ impl Security {
     /// Reads the files and derives the keys. It may block for a second.
     pub(crate) fn load(&self, cluster: &str) -> Result<Credentials, SecurityError> {
         match &self.0 {
-            Mode::Auto => {
-                let secrets = Secret::of_user(cluster)?;
-                let forms = secrets.into_iter().flat_map(Secret::forms).collect();
-                Credentials::of_secrets(&[forms], cluster)
-            }
+            Mode::Auto => Credentials::of_secrets(&[Secret::of_user(cluster)?.forms()], cluster),
             Mode::Secrets(sources) => {
                 Credentials::of_secrets(&load_all(sources, cluster)?, cluster)
             }
@@ -252,7 +248,7 @@ impl fmt::Debug for Security {
 
 impl Source {
     /// Loads the secret, and returns it as given, followed by its variants that differ only in white space or text
-    /// encoding. Earlier versions use only the first.
+    /// encoding.
     fn load(&self, cluster: &str) -> Result<Vec<Secret>, SecurityError> {
         match self {
             Self::Bytes(bytes) => Ok(Secret::from_bytes(bytes.clone())?.forms()),

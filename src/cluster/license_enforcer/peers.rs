@@ -1,14 +1,13 @@
-//! Reads what peers announce about licences, in this version or an earlier one.
+//! Reads what peers announce about licences.
 //!
-//! A peer is *admitted* if it is neither refused a seat nor still deciding on one. An announcement's `claim` is the
-//! peer's seat request, which *has a place* if the peer holds or requests a seat.
+//! A peer is *admitted* if it is neither refused a seat nor still deciding on one.
 
 use crate::{
     id::NodeId,
-    license::{AnnouncedLicenses, License},
+    license::AnnouncedLicenses,
     proto::{
         MemberState, SmallMap,
-        licensing::{Activity, LicenseAnnouncement, Status},
+        licensing::{Activity, LicenseAnnouncement},
     },
 };
 
@@ -21,11 +20,11 @@ pub(super) fn announced_licenses(
 ) -> AnnouncedLicenses<'_> {
     let mut announced = AnnouncedLicenses::default();
     for announcement in last_announcements.values() {
-        let activity = announcement.status.map(|status| status.activity);
+        let activity = announcement.status.activity;
         if is_admitted(announcement) {
             announced.kept.extend(announcement.tokens().chain(&announcement.replaced).cloned());
             announced.decisions.push(&announcement.decisions);
-        } else if own == Activity::Deciding && activity == Some(Activity::Deciding) {
+        } else if own == Activity::Deciding && activity == Activity::Deciding {
             announced.offered.extend(announcement.offer.iter().chain(&announcement.token).cloned());
             announced.decisions.push(&announcement.decisions);
         }
@@ -35,28 +34,16 @@ pub(super) fn announced_licenses(
 
 /// Returns whether a peer is neither refused nor still deciding on its seat.
 pub(super) fn is_admitted(announcement: &LicenseAnnouncement) -> bool {
-    let may_be_refused =
-        |status: Status| matches!(status.activity, Activity::Deciding | Activity::Refused);
-    !announcement.status.is_some_and(may_be_refused)
+    !matches!(announcement.status.activity, Activity::Deciding | Activity::Refused)
 }
 
-/// Returns a peer's activity. For a node of an earlier version, derives it from the member state and the seat request.
+/// Returns a peer's activity. A peer that drains is leaving, even before it announces that.
 pub(super) fn activity_of(
     announcement: &LicenseAnnouncement,
     state: Option<MemberState>,
 ) -> Activity {
-    match (announcement.status, state) {
-        (_, Some(MemberState::Draining)) => Activity::Leaving,
-        (Some(status), _) => status.activity,
-        (None, Some(MemberState::Active)) => Activity::Serving,
-        (None, _) if announcement.claim.has_place() => Activity::Deciding,
-        (None, _) => Activity::Waiting,
+    match state {
+        Some(MemberState::Draining) => Activity::Leaving,
+        _ => announcement.status.activity,
     }
-}
-
-/// Returns the node limit that a peer enforces. For a node of an earlier version, reads it from the licence.
-pub(super) fn limit_of(announcement: &LicenseAnnouncement) -> u32 {
-    let of_license =
-        || Some(License::inspect(&**announcement.token.as_ref()?).ok()?.max_nodes.get());
-    announcement.status.map(|status| status.limit).or_else(of_license).unwrap_or(0)
 }

@@ -36,7 +36,7 @@ pub(crate) const WARNING_KINDS: [&str; 9] = [
 ];
 
 const WHY_EXCLUDED: &str = "peers have cut this node off, because it exceeds the licence that they know: \
-    replace them with this version, whose vendor keys or limit differ, or stop this node";
+    give all nodes the same vendor keys and limit, or stop this node";
 
 /// How long before the end of its spare seat a node warns. A deploy needs the seat for a shorter time.
 const SPARE_WARNING: Duration = Duration::from_secs(5 * 60);
@@ -141,9 +141,9 @@ impl LicenseEnforcer {
 
     /// Lists the nodes on spare seats, including this one, each with the end of its seat.
     fn spare_seats(&self) -> Vec<SpareSeatReport> {
-        let of_peers = self.serving_peers().map(|node| {
-            (node, self.last_announcements[&node].status.and_then(|status| status.spare_until_ms))
-        });
+        let of_peers = self
+            .serving_peers()
+            .map(|node| (node, self.last_announcements[&node].status.spare_until_ms));
         let report = |(node, until_ms): (NodeId, Option<u64>)| {
             Some(SpareSeatReport { node: node.to_string(), until_ms: until_ms? })
         };

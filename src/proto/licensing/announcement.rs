@@ -17,8 +17,8 @@ pub struct LicenseAnnouncement {
     pub token: Option<Arc<str>>,
     /// The licences that will apply later.
     pub later: Vec<Arc<str>>,
-    /// The node's status. Nodes of earlier versions announce none.
-    pub status: Option<Status>,
+    /// The node's status.
+    pub status: Status,
     /// The licence of a node that has no seat yet. It counts only for nodes that start at the same time.
     pub offer: Option<Arc<str>>,
     /// The licence that would apply after a removal of `token`.
@@ -36,13 +36,13 @@ impl LicenseAnnouncement {
     /// How many later licences a node announces. It keeps further ones to itself until there is room.
     pub const MAX_LATER: usize = LATER.len();
 
-    /// Creates an announcement from a seat request and a licence token.
-    pub fn new(claim: SeatRequest, token: Option<Arc<str>>) -> Self {
+    /// Creates an announcement from a seat request, a status and a licence token.
+    pub fn new(claim: SeatRequest, status: Status, token: Option<Arc<str>>) -> Self {
         Self {
             claim,
             token,
             later: Vec::new(),
-            status: None,
+            status,
             offer: None,
             replaced: None,
             decisions: String::new(),
@@ -50,16 +50,13 @@ impl LicenseAnnouncement {
         }
     }
 
-    /// Returns the names and values of the gossip entries that all versions read.
-    pub fn entries(&self) -> [(&'static str, String); 2] {
-        let token = self.token.as_deref().unwrap_or_default();
-        [(CLAIM, self.claim.to_string()), (TOKEN, token.to_owned())]
-    }
-
-    /// Returns the names and values of all gossip entries.
-    pub fn all_entries(&self) -> Vec<(&'static str, String)> {
-        let mut entries = self.entries().to_vec();
-        entries.push((STATUS, self.status.map(|status| status.to_string()).unwrap_or_default()));
+    /// Returns the names and values of the gossip entries.
+    pub fn entries(&self) -> Vec<(&'static str, String)> {
+        let mut entries = vec![
+            (CLAIM, self.claim.to_string()),
+            (TOKEN, self.token.as_deref().unwrap_or_default().to_owned()),
+            (STATUS, self.status.to_string()),
+        ];
         for (index, key) in LATER.into_iter().enumerate() {
             entries.push((key, self.later.get(index).map(Arc::to_string).unwrap_or_default()));
         }
@@ -70,8 +67,8 @@ impl LicenseAnnouncement {
         entries
     }
 
-    /// Reads a peer's gossip entries. Returns `None` if the peer is under no limit or its seat request is
-    /// invalid.
+    /// Reads a peer's gossip entries. Returns `None` if the peer is under no limit, or if its seat request or
+    /// its status is missing or invalid. Such a peer takes no seat.
     pub fn read<'a>(entry: impl Fn(&str) -> Option<&'a str>) -> Option<Self> {
         let is_short = |token: &&str| (1..=Self::MAX_TOKEN_BYTES).contains(&token.len());
         let token = |key| entry(key).filter(is_short).map(Arc::from);
@@ -79,7 +76,7 @@ impl LicenseAnnouncement {
             claim: entry(CLAIM)?.parse().ok()?,
             token: token(TOKEN),
             later: LATER.into_iter().filter_map(token).collect(),
-            status: entry(STATUS).and_then(Status::read),
+            status: Status::read(entry(STATUS)?)?,
             offer: token(OFFER),
             replaced: token(REPLACED),
             decisions: entry(DECISIONS).unwrap_or_default().to_owned(),
@@ -187,33 +184,41 @@ mod tests {
     }
 
     #[test]
-    fn announcement_round_trip_through_gossip_and_released_nodes_read_their_part() {
+    fn an_announcement_is_the_same_after_gossip() {
         for token in [None, Some("EXO1.x.y".into())] {
-            let released = LicenseAnnouncement::new(SeatRequest::new(5), token);
-            let told = LicenseAnnouncement {
+            let status = Status { spare_until_ms: Some(9), ..Status::new(Activity::Serving, 4, 3) };
+            let announcement = LicenseAnnouncement {
                 later: vec!["EXO1.z.z".into()],
-                status: Some(Status {
-                    spare_until_ms: Some(9),
-                    ..Status::new(Activity::Serving, 4, 3)
-                }),
                 offer: Some("EXO1.o.o".into()),
                 replaced: Some("EXO1.r.r".into()),
                 decisions: "-00000000000000aa@1".to_owned(),
                 peaks: r#"[["7",5,3]]"#.to_owned(),
-                ..released.clone()
+                ..LicenseAnnouncement::new(SeatRequest::new(5), status, token)
             };
-            assert_eq!(read(&told.all_entries()), Some(told.clone()));
-            assert_eq!(read(&told.entries()), Some(released));
+            assert_eq!(read(&announcement.entries()), Some(announcement));
         }
     }
 
     #[test]
-    fn invalid_entries_are_ignored() {
-        assert_eq!(read(&[(TOKEN, "EXO1.x.y".into())]), None);
-        assert_eq!(read(&[(CLAIM, "5,0".into()), (TOKEN, "EXO1.x.y".into())]), None);
+    fn an_announcement_needs_a_valid_seat_request_and_a_valid_status() {
+        let read =
+            |claim: &str, status: &str| read(&[(CLAIM, claim.into()), (STATUS, status.into())]);
+        assert!(read("5,1,1", "serving,2,1").is_some());
+        assert_eq!(read("5,1", "serving,2,1"), None);
+        assert_eq!(read("5,1,1", "serving,2"), None);
+        assert_eq!(self::read(&[(STATUS, "serving,2,1".into())]), None);
+        assert_eq!(self::read(&[(CLAIM, "5,1,1".into()), (TOKEN, "EXO1.x.y".into())]), None);
+    }
+
+    #[test]
+    fn a_long_token_and_a_further_field_of_the_status_are_ignored() {
         let long = "x".repeat(LicenseAnnouncement::MAX_TOKEN_BYTES + 1);
-        let invalid = [(CLAIM, "5,0,0".into()), (TOKEN, long), (STATUS, "serving,1".into())];
-        assert_eq!(read(&invalid), Some(LicenseAnnouncement::new(SeatRequest::new(5), None)));
-        assert_eq!(Status::read("serving,2,1,later"), Some(Status::new(Activity::Serving, 2, 1)));
+        let entries =
+            [(CLAIM, "5,0,0".into()), (TOKEN, long), (STATUS, "serving,2,1,later".into())];
+        let status = Status::new(Activity::Serving, 2, 1);
+        assert_eq!(
+            read(&entries),
+            Some(LicenseAnnouncement::new(SeatRequest::new(5), status, None))
+        );
     }
 }

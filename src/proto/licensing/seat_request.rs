@@ -1,6 +1,6 @@
 //! A node's request for a licensed seat, as nodes announce it to each other.
 
-use std::{collections::BTreeSet, fmt, str::FromStr};
+use std::{fmt, str::FromStr};
 
 use thiserror::Error;
 
@@ -20,8 +20,7 @@ pub(super) struct Seniority {
 
 /// A node's request for a seat, as it announces it to the others.
 ///
-/// Gossip carries it as text: `<lineage>,<seq>,<highest>` in decimal digits, followed by the held
-/// nodes in ascending order, each after a comma.
+/// Gossip carries it as text: `<lineage>,<seq>,<highest>` in decimal digits.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct SeatRequest {
     /// When the node's lineage began, in milliseconds since 1970.
@@ -30,8 +29,6 @@ pub struct SeatRequest {
     pub(super) seq: u64,
     /// The highest `seq` that the node has heard of.
     pub(super) highest: u64,
-    /// The lost nodes whose seats a node of an earlier version reserves. This version reserves none.
-    pub(super) held: BTreeSet<NodeId>,
 }
 
 /// The text is not a valid [`SeatRequest`]. The reader treats it as if the node had announced no seat request.
@@ -46,13 +43,10 @@ impl SeatRequest {
     /// The largest valid number. Neither counters nor times in milliseconds reach it.
     pub(super) const MAX_NUMBER: u64 = 1 << 48;
 
-    /// How many lost nodes a request may reserve seats for.
-    pub(super) const MAX_HELD: usize = 32;
-
     /// Creates the value of a node that requests no seat yet.
     pub(super) fn new(lineage: u64) -> Self {
         let lineage = lineage.min(Self::MAX_NUMBER);
-        Self { lineage, seq: 0, highest: 0, held: BTreeSet::new() }
+        Self { lineage, seq: 0, highest: 0 }
     }
 
     /// Returns whether the node holds or requests a seat.
@@ -72,20 +66,17 @@ impl SeatRequest {
     }
 
     /// Parses `<lineage>,<seq>,<highest>`: when the node's group began, the number of its request, and the highest
-    /// number that it has heard of. The ids of lost nodes whose seats an earlier version reserves (`held`) may follow.
-    /// Returns `None` if the text is invalid or not canonical.
+    /// number that it has heard of. Returns `None` if the text is invalid or not canonical.
     fn read(text: &str) -> Option<Self> {
         let mut parts = text.split(',');
         let mut number = || parts.next()?.parse::<u64>().ok();
         let lineage = number()?;
         let seq = number()?;
         let highest = number()?;
-        let held: Result<_, _> = parts.take(Self::MAX_HELD + 1).map(str::parse).collect();
-        let request = Self { lineage, seq, highest, held: held.ok()? };
+        let request = Self { lineage, seq, highest };
         let are_numbers_valid = seq <= highest && lineage.max(highest) <= Self::MAX_NUMBER;
-        let is_short = request.held.len() <= Self::MAX_HELD;
         // Only the canonical encoding of a request is valid.
-        (are_numbers_valid && is_short && request.to_string() == text).then_some(request)
+        (are_numbers_valid && request.to_string() == text).then_some(request)
     }
 }
 
@@ -99,9 +90,8 @@ impl FromStr for SeatRequest {
 
 impl fmt::Display for SeatRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { lineage, seq, highest, held } = self;
-        write!(f, "{lineage},{seq},{highest}")?;
-        held.iter().try_for_each(|node| write!(f, ",{node}"))
+        let Self { lineage, seq, highest } = self;
+        write!(f, "{lineage},{seq},{highest}")
     }
 }
 
@@ -111,9 +101,7 @@ mod tests {
 
     #[test]
     fn a_seat_request_has_only_one_valid_spelling() {
-        let a = "00000000000000aa";
-        let b = "00000000000000bb";
-        for text in ["5,0,0", "1795277526000,3,27", &format!("5,1,2,{a},{b}")] {
+        for text in ["5,0,0", "1795277526000,3,27"] {
             assert_eq!(text.parse::<SeatRequest>().unwrap().to_string(), text);
         }
         let big = SeatRequest::MAX_NUMBER;
@@ -127,24 +115,10 @@ mod tests {
             "5,0,0,",
             &format!("5,0,{}", big + 1),
             &format!("{},0,0", big + 1),
-            &format!("5,0,0,{b},{a}"),
-            &format!("5,0,0,{a},{a}"),
-            "5,0,0,00000000000000AA",
+            "5,0,0,00000000000000aa",
             "18446744073709551616,0,0",
         ] {
             assert_eq!(text.parse::<SeatRequest>(), Err(InvalidSeatRequest), "{text}");
         }
-    }
-
-    #[test]
-    fn a_seat_request_with_the_maximum_of_reserved_seats_has_a_short_encoding() {
-        let held = |count| (0..count).map(NodeId::from_bits).collect();
-        let (lineage, most) = (SeatRequest::MAX_NUMBER, SeatRequest::MAX_HELD as u64);
-        let mut request = SeatRequest { lineage, seq: lineage, highest: lineage, held: held(most) };
-        let text = request.to_string();
-        assert!(text.len() <= 600, "{}", text.len());
-        assert_eq!(text.parse::<SeatRequest>(), Ok(request.clone()));
-        request.held = held(most + 1);
-        assert_eq!(request.to_string().parse::<SeatRequest>(), Err(InvalidSeatRequest));
     }
 }

@@ -30,11 +30,8 @@ use crate::{
         wire::postman::{FromClient, FromNode, NamedCause, Shown},
     },
     server::{
-        Feed, Framing, Greeting, Negotiation,
-        feed::token_of,
-        presence::guest_of,
-        request::{negotiation::Patience, resume_point::FINAL_ID},
-        websocket::frame,
+        Feed, Framing, Greeting, Negotiation, feed::token_of, presence::guest_of,
+        request::resume_point::FINAL_ID, websocket::frame,
     },
 };
 
@@ -58,8 +55,8 @@ pub(in crate::server) struct Dialect {
     announces_close: bool,
     /// True if long frames are sent in parts, because a browser shows no progress within a message.
     wants_parts: bool,
-    /// What the client may confirm late.
-    pub(in crate::server) patience: Patience,
+    /// True if the client may confirm late.
+    pub(in crate::server) is_patient: bool,
 }
 
 /// A decoded message from a client.
@@ -99,11 +96,7 @@ impl Dialect {
             protocol: negotiation.protocol,
             postman: negotiation.postman.then(|| path.clone()),
             announces_close: negotiation.postman && is_socket && negotiation.closes,
-            patience: if negotiation.postman && is_socket {
-                negotiation.patience
-            } else {
-                Patience::None
-            },
+            is_patient: negotiation.postman && is_socket && negotiation.is_patient,
             wants_parts: negotiation.postman
                 && is_socket
                 && negotiation.parts
@@ -129,7 +122,7 @@ impl Dialect {
     /// Returns the maximum delay between a message and the mark that asks the client to confirm it.
     pub(in crate::server) fn marks_within(&self) -> Duration {
         match self.postman {
-            Some(_) if self.patience != Patience::None => DELAYED_MARK_WITHIN,
+            Some(_) if self.is_patient => DELAYED_MARK_WITHIN,
             Some(_) => POSTMAN_MARK_WITHIN,
             None => MARK_WITHIN,
         }

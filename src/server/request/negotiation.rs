@@ -40,8 +40,9 @@ pub(crate) struct Negotiation {
     pub(crate) answers_heartbeats: bool,
     /// True if a postman client wants long frames of its WebSocket in parts.
     pub(crate) parts: bool,
-    /// What a postman client wants to confirm late, so that its WebSocket carries fewer marks.
-    pub(crate) patience: Patience,
+    /// True if a postman client wants to confirm messages and answers late, so that its WebSocket carries fewer marks.
+    /// Before it leaves, it names the last one that it has.
+    pub(crate) is_patient: bool,
     /// Where a postman client is, if it wants to know the nodes. The caller sets this.
     pub(crate) location: Option<ClientLocation>,
     /// The people for whom the client requests presence updates, in the topic of its path.
@@ -109,7 +110,7 @@ impl Negotiation {
             closes: parameters.has(name::CLOSES),
             answers_heartbeats: parameters.has(name::ALIVE),
             parts: parameters.has(name::PARTS),
-            patience: Patience::of(parameters),
+            is_patient: parameters.get(name::PATIENT, 1).as_deref() == Some("2"),
             location: None,
             presence: match parameters.get(name::PRESENCE, PresenceSelection::MAX_BYTES) {
                 None if parameters.has(name::PRESENCE) => PresenceSelection::Invalid,
@@ -417,26 +418,6 @@ pub(crate) fn is_upgrade(headers: &HeaderMap) -> bool {
         && list(headers, header::UPGRADE).any(|token| token.eq_ignore_ascii_case("websocket"))
 }
 
-/// What a client may leave unconfirmed for some seconds. Before it leaves, it names the last of that which it has.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) enum Patience {
-    #[default]
-    None,
-    /// Scripts up to version 0.2.0 cannot name an answer.
-    Messages,
-    MessagesAndAnswers,
-}
-
-impl Patience {
-    fn of(parameters: Parameters<'_>) -> Self {
-        match parameters.get(name::PATIENT, 1).as_deref() {
-            Some("2") => Self::MessagesAndAnswers,
-            _ if parameters.has(name::PATIENT) => Self::Messages,
-            _ => Self::None,
-        }
-    }
-}
-
 /// How often a client wants a heartbeat when there is nothing else to send.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub(crate) enum AskedHeartbeat {
@@ -511,7 +492,7 @@ mod tests {
             accepts_events: false,
             answers_heartbeats: false,
             parts: false,
-            patience: Patience::None,
+            is_patient: false,
             location: None,
             tracking_id: TrackingId::New,
             client: ClientVersion::Legacy,

@@ -22,8 +22,7 @@ impl PresenceSelection {
     /// How many people a client can watch.
     const MAX_PEOPLE: usize = 100;
 
-    /// Reads `X-Exosphere-Presence`: `1` for everybody, or a list of principals as JSON. Nodes of
-    /// earlier versions treat a list as `1`.
+    /// Reads `X-Exosphere-Presence`: `1` for everybody, or a list of principals as JSON.
     pub(crate) fn read(text: &str) -> Self {
         match text {
             "0" | "false" => Self::Nobody,

@@ -86,7 +86,6 @@ pub(crate) struct ConnectionRequest {
     pub(in crate::server) sid: String,
     pub(in crate::server) principal: Option<Principal>,
     /// The client's id for this request (the `t` parameter), if any. A proxy's retry has the same id.
-    #[serde(default)]
     pub(in crate::server) turn: Option<String>,
 }
 
@@ -119,7 +118,6 @@ pub(crate) struct Handover {
     pub(super) out: Vec<String>,
     pub(super) channels: Vec<MovedChannel>,
     /// The first parts of a packet of the client, whose attachments follow on the WebSocket.
-    #[serde(default)]
     pub(super) unfinished: Vec<String>,
 }
 
@@ -135,10 +133,8 @@ pub(crate) struct MovedChannel {
     /// The [`DirectPacket`]s that were not written yet.
     pub(super) asides: Vec<PeerPacket>,
     /// The keyed events that the client may retry, with their acknowledgement ids.
-    #[serde(default)]
     pub(super) retried: Vec<(PushKey, i64)>,
     /// The client's `auth`, for the guards of the new node.
-    #[serde(default)]
     pub(super) auth: Option<String>,
 }
 
@@ -224,30 +220,21 @@ async fn deliver_result(peers: &dyn Peers, node: NodeId, result: &PeerRequest, t
     }
 }
 
-/// Sends a request to a node, in parts if it is long, and returns the response, or `None` if the node gave none. If the
-/// first part gets no response, sends the request whole instead.
+/// Sends a request to a node, in parts if it is long, and returns the response, or `None` if the node gave none.
 async fn ask_in_parts(
     peers: &dyn Peers,
     node: NodeId,
     peer_request: &PeerRequest,
 ) -> Option<PeerResponse> {
-    if peer_request.bytes() > MAX_PART_BYTES {
-        let json = serde_json::to_string(peer_request).ok()?;
-        let mut answer = None;
-        for part in parts::split(&json) {
-            let is_first = answer.is_none();
-            answer = peers.ask(node, PeerRequest::Part(part)).await;
-            match answer {
-                None if is_first => break, // A node of an earlier version knows no parts.
-                None => return None,
-                Some(_) => {}
-            }
-        }
-        if answer.is_some() {
-            return answer;
-        }
+    if peer_request.bytes() <= MAX_PART_BYTES {
+        return peers.ask(node, peer_request.clone()).await;
     }
-    peers.ask(node, peer_request.clone()).await
+    let json = serde_json::to_string(peer_request).ok()?;
+    let mut answer = None;
+    for part in parts::split(&json) {
+        answer = Some(peers.ask(node, PeerRequest::Part(part)).await?);
+    }
+    answer
 }
 
 impl Endpoint {

@@ -44,7 +44,7 @@ use crate::{
         feed::BUDGET,
         http::Io,
         mark_timer::MarkTimer,
-        request::negotiation::{AskedHeartbeat, Patience},
+        request::negotiation::AskedHeartbeat,
         stock::{RETURN_WITHIN, is_graceful_disconnect, is_leaving_code},
         write_queue::Backlog,
     },
@@ -139,7 +139,7 @@ pub(in crate::server) fn serve<IO: Io>(
     let heartbeat = Heartbeat::new(negotiation, feed.hub().heartbeat(), now);
     debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
     let (hub, key) = (Arc::clone(feed.hub()), feed.key());
-    if dialect.patience != Patience::None {
+    if dialect.is_patient {
         hub.with(|core, _| core.allow_delayed_confirmation(key));
     }
     let protocol = SessionProtocol {
@@ -510,7 +510,7 @@ impl SessionProtocol {
             self.heartbeat.wrote_messages = true;
             self.last_written_id = batch.entries.last().map(|entry| entry.id());
             self.mark_timer.handle_messages(now);
-            if self.ends_patience(batch, now) {
+            if self.ends_patience(now) {
                 self.mark_timer.hurry(POSTMAN_MARK_WITHIN, now);
             }
             // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
@@ -527,13 +527,10 @@ impl SessionProtocol {
         }
     }
 
-    /// Returns whether a client that confirms late needs a mark soon after this batch.
-    fn ends_patience(&self, batch: &Batch, now: Instant) -> bool {
-        match self.dialect.patience {
-            Patience::None => false,
-            Patience::Messages if batch.entries.iter().any(|entry| entry.is_plain_answer()) => true,
-            _ => self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_marks_until,
-        }
+    /// Returns whether a client that confirms late needs a mark soon.
+    fn ends_patience(&self, now: Instant) -> bool {
+        self.dialect.is_patient
+            && (self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_marks_until)
     }
 
     /// Asks the client to confirm what it was sent up to `mark`: with a frame if it speaks postman, exosphere's own

@@ -1,19 +1,14 @@
 //! The secret of one user on one machine, for nodes without a configured secret.
 //!
-//! It is in the user's state directory, `$HOME/.local/state/exosphere/<cluster>.secret`. Earlier versions
-//! kept it in `$XDG_RUNTIME_DIR` if that was set. That directory is emptied when the user logs out, and the
-//! variable is not set for `cron`, `su` and system services. Nodes of both versions must meet, whichever
-//! starts first. So a node uses a secret that it finds there, and stores its own there if there is none.
+//! It is in the user's state directory, `$HOME/.local/state/exosphere/<cluster>.secret`. If that is unusable,
+//! it is in the user's runtime directory, `$XDG_RUNTIME_DIR`. That is the second choice: it is emptied when the user
+//! logs out, and the variable is not set for `cron`, `su` and system services.
 
-use std::{
-    env,
-    error::Error,
-    path::{Path, PathBuf},
-};
+use std::{env, error::Error, path::PathBuf};
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::{Secret, SecretError, hex};
 use crate::base::system::files;
@@ -22,14 +17,12 @@ use crate::base::system::files;
 #[derive(Debug, Default)]
 struct UserDirs {
     state: Option<PathBuf>,
-    /// The directory in which earlier versions look first.
     runtime: Option<PathBuf>,
 }
 
 impl Secret {
     /// Returns the secret that all nodes of this user have for `cluster`, and creates it if there is none.
-    /// There may be two secrets. Then the first one is that of earlier versions.
-    pub(crate) fn of_user(cluster: &str) -> Result<Vec<Self>, SecretError> {
+    pub(crate) fn of_user(cluster: &str) -> Result<Self, SecretError> {
         UserDirs::of_user().load(&file_name(cluster))
     }
 }
@@ -46,57 +39,17 @@ impl UserDirs {
         }
     }
 
-    /// Loads the secret from the file `name` in the state directory. A missing file is created, with the secret that an
-    /// earlier version has left in the runtime directory if there is one.
-    ///
-    /// Returns two secrets if the directories disagree, that of the runtime directory first. If the state directory is
-    /// unusable, uses only the runtime directory.
-    fn load(&self, name: &str) -> Result<Vec<Secret>, SecretError> {
-        let path = |dir: &PathBuf| dir.join("exosphere").join(name);
-        let runtime = self.runtime.as_ref().map(path);
-        let earlier = runtime.as_deref().and_then(|path| match Secret::load(path) {
-            Ok(secret) => Some(secret),
-            Err(error) => {
-                // After `su`, the file is another user's.
-                debug!(path = %path.display(), %error, "cannot load an earlier version's secret");
-                None
-            }
-        });
-        let state = self.state.as_ref().map(path).ok_or(SecretError::NoHome);
-        let kept = state.and_then(|path| match &earlier {
-            Some(secret) => Secret::load_or_store(&path, secret),
-            None => Secret::load_or_create(&path),
-        });
-        match (earlier, kept, runtime) {
-            (Some(earlier), Ok(kept), _) if earlier == kept => Ok(vec![kept]),
-            (Some(earlier), Ok(kept), _) => Ok(vec![earlier, kept]),
-            (None, Ok(kept), Some(path)) => Ok(share(kept, &path)),
-            (None, Ok(kept), None) => Ok(vec![kept]),
-            (earlier, Err(error), Some(path)) => {
+    /// Loads or creates the secret file `name`: in the state directory, or if that fails, in the runtime directory.
+    fn load(&self, name: &str) -> Result<Secret, SecretError> {
+        let load = |dir: &PathBuf| Secret::load_or_create(&dir.join("exosphere").join(name));
+        let kept = self.state.as_ref().ok_or(SecretError::NoHome).and_then(load);
+        match (kept, &self.runtime) {
+            (Err(error), Some(runtime)) => {
                 let error: &dyn Error = &error;
                 warn!(error, "the cluster secret will be lost when this user logs out");
-                Ok(vec![earlier.map_or_else(|| Secret::load_or_create(&path), Ok)?])
+                load(runtime)
             }
-            (_, Err(error), None) => Err(error),
-        }
-    }
-}
-
-/// Stores a secret where earlier versions look for it. If a node of such a version has just created a
-/// different secret there, returns that secret first, then `kept`.
-///
-/// `kept` is the secret from the state directory, and `path` is the file in the runtime directory.
-fn share(kept: Secret, path: &Path) -> Vec<Secret> {
-    // `su` keeps `XDG_RUNTIME_DIR`, which then names another user's directory.
-    if path.parent().and_then(Path::parent).is_some_and(files::is_of_another_user) {
-        return vec![kept];
-    }
-    match Secret::load_or_store(path, &kept) {
-        Ok(shared) if shared != kept => vec![shared, kept],
-        Ok(_) => vec![kept],
-        Err(error) => {
-            debug!(%error, "cannot store the secret for earlier versions");
-            vec![kept]
+            (kept, _) => kept,
         }
     }
 }
@@ -149,23 +102,17 @@ mod tests {
             self.session.path().into()
         }
 
-        /// Returns the secrets of a node that is started from a terminal.
-        fn terminal(&self) -> Vec<Secret> {
+        /// Returns the secret of a node that is started from a terminal.
+        fn terminal(&self) -> Secret {
             load(Some(self.state()), Some(self.runtime()))
         }
 
-        fn cron(&self) -> Vec<Secret> {
+        fn cron(&self) -> Secret {
             load(Some(self.state()), None)
-        }
-
-        /// Returns the secret of a node of the first version, which looks in one place only.
-        fn released(&self, has_session: bool) -> Secret {
-            let dir = if has_session { self.runtime() } else { self.state() };
-            Secret::load_or_create(&dir.join("exosphere/chat.secret")).unwrap()
         }
     }
 
-    fn load(state: Option<PathBuf>, runtime: Option<PathBuf>) -> Vec<Secret> {
+    fn load(state: Option<PathBuf>, runtime: Option<PathBuf>) -> Secret {
         UserDirs { state, runtime }.load("chat.secret").unwrap()
     }
 
@@ -173,41 +120,19 @@ mod tests {
     fn nodes_of_one_user_share_one_secret_even_after_a_logout() {
         let mut user = User::new();
         let first = user.terminal();
-        assert_eq!(first.len(), 1);
         assert_eq!((user.cron(), user.terminal()), (first.clone(), first.clone()));
         user.session = tempfile::tempdir().unwrap();
         assert_eq!(user.terminal(), first);
     }
 
+    /// Goal: a node meets one of 0.2.2, which always has the secret in this file.
     #[test]
-    fn nodes_of_this_version_and_the_first_one_meet_whichever_starts_first() {
-        for has_session in [true, false] {
-            let user = User::new();
-            let released = user.released(has_session);
-            assert!(user.terminal().contains(&released));
-            assert!(has_session || user.cron().contains(&released));
-
-            let user = User::new();
-            let ours = user.terminal();
-            assert_eq!(vec![user.released(has_session)], ours);
-        }
-    }
-
-    #[test]
-    fn a_secret_of_an_earlier_version_survives_clearing_the_runtime_directory() {
-        let mut user = User::new();
-        let released = user.released(true);
-        assert_eq!(user.terminal(), vec![released.clone()]);
-        user.session = tempfile::tempdir().unwrap();
-        assert_eq!((user.terminal(), user.cron()), (vec![released.clone()], vec![released]));
-    }
-
-    #[test]
-    fn a_node_loads_the_secrets_from_both_locations_of_earlier_versions() {
+    fn the_secret_is_the_file_in_the_state_directory() {
         let user = User::new();
-        let (by_terminal, by_cron) = (user.released(true), user.released(false));
-        assert_eq!(user.terminal(), [by_terminal, by_cron.clone()]);
-        assert_eq!(user.cron(), [by_cron]);
+        let file =
+            |dir: PathBuf| Secret::load_or_create(&dir.join("exosphere/chat.secret")).unwrap();
+        assert_ne!(file(user.runtime()), user.terminal());
+        assert_eq!(file(user.state()), user.terminal());
     }
 
     #[test]
