@@ -59,10 +59,6 @@ pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
     schedules::Scheduled,
 };
-#[doc(hidden)] // The released name.
-pub use explain::facts::DeliveryFacts as Testimony;
-#[doc(hidden)] // The released name.
-pub use explain::facts::InTopic as Seat;
 pub use explain::{
     accounting::{Accounting, DropCause, Dropped, Ending, Tally},
     explanation::{Explanation, Outcome},

@@ -104,14 +104,10 @@ pub(super) async fn send(
             // The core resends from the start for a new connection. If the old connection took the first of
             // those frames, later frames would overtake them, and the peer would drop the later ones.
             if *active_connection_id.borrow() != connection.stable_id() {
-                return (Vec::new(), None, false);
+                return (Vec::new(), None);
             }
-            let mut may_compress = false;
-            if lane == Lane::Progress
-                && let Some(reports) = core.report_lane_mut(peer)
-            {
-                reports.is_busy = !report_tasks.is_empty();
-                may_compress = reports.may_compress;
+            if lane == Lane::Progress {
+                core.set_reports_in_flight(peer, !report_tasks.is_empty());
             }
             let frames = core.poll_transmit(peer, lane, BATCH_BYTES, now);
             let next_poll_at = match lane {
@@ -119,13 +115,13 @@ pub(super) async fn send(
                 Lane::Journal if !frames.is_empty() => core.confirmation_batching().pause(now),
                 _ => None,
             };
-            (frames, next_poll_at, may_compress)
+            (frames, next_poll_at)
         });
-        let (mut frames, next_poll_at, may_compress) = taking.await;
+        let (mut frames, next_poll_at) = taking.await;
         if lane == Lane::Progress && reports::need_own_stream(&frames, &connection) {
             let batch = frames.extract_if(.., |frame| frame.is_report()).collect();
             let batch = encode_for_protocol(batch, protocol);
-            report_tasks.spawn(reports::send(connection.clone(), batch, may_compress));
+            report_tasks.spawn(reports::send(connection.clone(), batch));
         }
         if !frames.is_empty() {
             let bytes = frames.iter().map(Encoded::len).sum();

@@ -362,6 +362,11 @@ impl GreetError {
         matches!(self, Self::Identity(_) | Self::Refused(Refusal::Cluster { .. }))
     }
 
+    /// Returns whether the peer is a node of this cluster whose version is too old.
+    pub(super) fn is_outdated(&self) -> bool {
+        matches!(self, Self::Refused(Refusal::Outdated))
+    }
+
     /// Returns whether the peer broke the protocol. A lost connection or a self-dial does not count.
     pub(super) fn is_offence(&self) -> bool {
         match self {
@@ -602,6 +607,29 @@ mod tests {
         }
         assert_eq!(mesh.roster().borrow().members().len(), 2);
         assert!(other.connection.close_reason().is_none());
+    }
+
+    /// Goal: a node that is deployed into such a cluster does not serve clients as a second cluster.
+    #[tokio::test]
+    async fn a_peer_older_than_0_2_2_is_rejected_and_keeps_a_new_node_unready() {
+        let place = Place::new();
+        let (hub, mesh) = place.node().await;
+        let has_backplane = false;
+        hub.join_status().begin(has_backplane);
+        hub.join_status().handle_looked_up(clock::now());
+        let mut peer = place.peer(&mesh).await;
+        peer.hello.revision = 1;
+        let hello = Encoded::hello(&peer.hello).to_bytes();
+        peer.say(CONTROL, &hello).await;
+        assert_eq!(peer.closed().await, Refusal::Outdated.code());
+
+        let explained = async {
+            while hub.join_status().obstacle(clock::now()) != Some(Refusal::OUTDATED) {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(TIMEOUT, explained).await.expect("the node says why it is not ready");
+        assert_eq!(mesh.roster().borrow().members().len(), 1);
     }
 
     #[tokio::test]

@@ -329,7 +329,7 @@ impl Mesh {
         let licensing = config.licensing;
         let enforcer =
             licensing.limits().then(|| LicenseEnforcer::new(id, licensing, &config.cluster));
-        let mut announcement = Announcement { records_itself: true, ..config.announcement };
+        let mut announcement = config.announcement;
         if enforcer.is_some() {
             announcement.state = MemberState::Joining;
         }

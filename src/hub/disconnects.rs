@@ -144,7 +144,7 @@ pub(super) fn close_for_ended(core: &Core, session: SessionId, why: Ended) -> Cl
         Ended::Slow => {
             Close::new(CloseCode::SlowConsumer, "the client did not read messages fast enough")
         }
-        // A recheck also resumes its sessions, for earlier versions. That may arrive after the client is back.
+        // A node of 0.2.2 also resumes the sessions that it rechecks. That may arrive after the client is back.
         Ended::Resumed if core.latest_recheck(session).is_some() => Close::sign_in_again(),
         Ended::Resumed => Close::connect_again(),
         // Use `GoingAway`, so that the client, which is still there, reconnects and begins a new session.

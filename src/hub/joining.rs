@@ -2,6 +2,7 @@
 //! a wrong password, secret or network stops before it has replaced the nodes that have the sessions.
 
 use std::{
+    net::SocketAddr,
     sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
@@ -10,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 
 use super::{Links, Reachability};
-use crate::proto::SmallMap;
+use crate::proto::{SmallMap, wire::Refusal};
 
 /// How long a node that has met nobody waits for answers, before it takes itself for the first one.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
@@ -93,6 +94,12 @@ impl JoinStatus {
     pub(crate) fn handle_refused(&self, now: Instant) {
         const WHY: &str = "the other nodes have another secret, cluster name or authority, or a certificate has expired";
         self.update(now, |search| search.last_refusal = Some((now, WHY)));
+    }
+
+    /// Notes that the node at `addr` belongs to this cluster, and is too old for a link.
+    pub(crate) fn handle_outdated_peer(&self, addr: SocketAddr, now: Instant) {
+        self.update(now, |search| search.last_refusal = Some((now, Refusal::OUTDATED)));
+        self.reachability().handle_outdated(addr, now);
     }
 
     /// Notes that a peer knows another node at this node's address.

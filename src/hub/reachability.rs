@@ -22,7 +22,7 @@ use self::{
 };
 use crate::{
     id::NodeId,
-    proto::{SmallMap, SmallSet},
+    proto::{SmallMap, SmallSet, wire::Refusal},
 };
 
 /// How long a member or the backplane does not answer before the node warns.
@@ -121,6 +121,7 @@ enum Advice {
     Silent,
     Size,
     Unseen,
+    Upgrade,
 }
 
 impl Advice {
@@ -151,6 +152,7 @@ impl Advice {
                 "start more nodes, or lower `min_nodes` (EXOSPHERE_MIN_NODES). If other nodes run, \
                 check that they have the same secret, and that UDP multicast passes between them"
             }
+            Self::Upgrade => Refusal::OUTDATED,
         }
     }
 }
@@ -209,6 +211,11 @@ impl Reachability {
         if self.discovered.values().flatten().any(|peer| peer.contains(&addr)) {
             self.causes.note(addr, Cause::Rejected, now);
         }
+    }
+
+    /// Notes that the node at `addr` is too old for a link.
+    pub(crate) fn handle_outdated(&mut self, addr: SocketAddr, now: Instant) {
+        self.causes.note(addr, Cause::Outdated, now);
     }
 
     /// Records a beacon of `node`, which should answer at `addr`. Returns for how long it has been heard without a link.
@@ -400,6 +407,7 @@ impl Reachability {
                     Some(Cause::Left) => return None,
                     Some(Cause::Silent(_)) => Advice::Silent,
                     Some(Cause::Rejected) => Advice::Secret,
+                    Some(Cause::Outdated) => Advice::Upgrade,
                     // A node with another secret would refuse the handshake.
                     None => Advice::NeverAnswered,
                 };
@@ -407,11 +415,11 @@ impl Reachability {
             }
             Missing::Advertised(_, addr) if is_explained(addr) => None,
             Missing::Advertised(node, addr) => {
-                let has_answered = self.causes.get(*addr) == Some(Cause::Silent(*node));
-                let advice = if has_answered || self.backplane != Backplane::None {
-                    Advice::Silent
-                } else {
-                    Advice::Address
+                let advice = match self.causes.get(*addr) {
+                    Some(Cause::Outdated) => Advice::Upgrade,
+                    Some(Cause::Silent(silent)) if silent == *node => Advice::Silent,
+                    _ if self.backplane != Backplane::None => Advice::Silent,
+                    _ => Advice::Address,
                 };
                 let seen = self.observed_address(*node).map(|at| format!(" (it sends from {at})"));
                 let (node, seen) = (node.short(), seen.unwrap_or_default());
@@ -551,6 +559,8 @@ mod tests {
         );
         reachability.handle_rejected(at(1), start);
         assert!(reachability.warnings(false, late)[0].1.contains("secret"));
+        reachability.handle_outdated(at(1), start);
+        assert!(reachability.warnings(false, late)[0].1.contains("0.2.2"));
 
         let mut reachability = Reachability::default();
         reachability.set_min_nodes(2, start);

@@ -102,8 +102,8 @@ impl Principal {
         self.claims = Some(Arc::new(json));
     }
 
-    /// Takes the claims of an earlier record of the same session, if this one has none. Earlier versions drop
-    /// the claims of a session that they take over.
+    /// Takes the claims of an earlier record of the same session, if this one has none. In an old store, a
+    /// session that was taken over has lost its claims.
     pub(crate) fn inherit_claims(&mut self, earlier: &Self) {
         if self.claims.is_none() {
             self.claims.clone_from(&earlier.claims);

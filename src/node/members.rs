@@ -14,7 +14,7 @@ use crate::{
     cluster::{MeshConfig, SeatStatus},
     hub::{Hub, Unfit},
     id::NodeId,
-    proto::{Close, CloseCode, Member, MemberFacts, MemberState, MissingMember, Roster},
+    proto::{Close, CloseCode, MemberFacts, MissingMember, Roster},
     report::MissingMemberReport,
 };
 
@@ -102,23 +102,8 @@ impl Node {
             live_addrs: roster.members().iter().map(|member| member.addr).collect(),
             is_admitted: matches!(seat, None | Some(SeatStatus::Granted | SeatStatus::Standby(_))),
             is_link_overdue: clock::now() >= self.inner.started_at + LINKS_WITHIN,
-            earlier_peers: self.earlier_peers(roster).map(|peer| (peer.id, peer.addr)).collect(),
             forget_lost_after: self.inner.member_settings.forget_lost_after,
         }
-    }
-
-    /// Returns the admitted peers that write no record, unless a node with a lower id writes theirs.
-    fn earlier_peers<'a>(&'a self, roster: &'a Roster) -> impl Iterator<Item = &'a Member> {
-        let peers = || roster.members().iter().filter(|member| !member.this && member.has_told());
-        let is_first = !peers().any(|peer| peer.records_itself() && peer.id < self.id());
-        let is_standby = |peer: &Member| {
-            self.licensing().is_some_and(|seats| seats.standbys.contains(&peer.id.to_string()))
-        };
-        peers().filter(move |peer| {
-            is_first
-                && !peer.records_itself()
-                && (peer.state() == MemberState::Active || is_standby(peer))
-        })
     }
 
     /// Sends the clients away while the node sees fewer nodes than it must keep.

@@ -40,7 +40,6 @@ mod pushes;
 mod reading;
 mod receipts;
 mod recording;
-mod released;
 mod reports;
 mod restoration;
 mod retirement;
@@ -273,8 +272,6 @@ impl Core {
     /// gets a gap at this place. A gap that was recorded with the same key, on any node, counts once.
     ///
     /// The gap is stored as a message without recipients, whose idempotency key starts with `GAP_KEY`.
-    ///
-    /// Nodes of earlier versions do not report this gap to their readers.
     ///
     /// # Errors
     ///

@@ -282,7 +282,7 @@ mod tests {
         let message_bytes =
             SnapshotPart::Message { topic: topic("/a"), entry: entry.into() }.cost();
         let whole = limits.sessions * session_bytes + messages * message_bytes;
-        assert!(whole > 1 << 30, "earlier versions refused this much");
+        assert!(whole > 1 << 30, "it is more than the lowest limit");
         assert!(whole <= limits.snapshot_bytes(), "{whole} of {}", limits.snapshot_bytes());
         let few = CoreLimits { sessions: 10, ..limits };
         assert_eq!(few.snapshot_bytes(), MIN_SNAPSHOT_BYTES);

@@ -1,6 +1,6 @@
 //! Maps: the values that an application keeps in the cluster. Each topic has one, and the last writer wins.
 //!
-//! On the wire and on disks, an entry is a [`Record`], so earlier versions keep it too. A removal leaves a
+//! On the wire and on disks, an entry is a [`Record`]. A removal leaves a
 //! *tombstone*, which defeats older writes that arrive late. Tombstones are forgotten with time, entries never.
 //!
 //! # Late writes

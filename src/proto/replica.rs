@@ -79,7 +79,7 @@ const TOMBSTONE_FOR: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 struct Tombstone {
     closed: Closed,
-    /// Covers the operations of the pushes that need no handler any more. `None` if an earlier version has closed it.
+    /// Covers the operations of the pushes that need no handler any more. `None` for a close from an old store.
     knew: Option<Position>,
     /// The session, if it was known before it was closed.
     session: Option<SessionRecord>,

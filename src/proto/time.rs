@@ -23,7 +23,7 @@ const NODE_BITS: u32 = 10;
 pub struct Time(u64);
 
 impl Time {
-    /// The time of a message from a node of an earlier version. It gets a time when it arrives.
+    /// The time of a message from an old store. It gets a time when it arrives.
     pub const NONE: Self = Self(0);
 
     /// Creates a time from its bits.

@@ -127,15 +127,6 @@ mod kind {
     pub(super) const DONOR: u8 = 56;
 }
 
-/// The revisions of the protocol, by what each has added. A node names its own in its hello.
-pub(crate) mod revision {
-    /// The events of a push are numbered by their kinds.
-    pub(crate) const EVENT_KINDS: u16 = 1;
-    /// The outcome of a call travels with the record that the call is handled.
-    pub(crate) const OUTCOMES: u16 = 2;
-    pub(crate) const OURS: u16 = OUTCOMES;
-}
-
 /// Splits frames off a stream of bytes, which may arrive in any pieces.
 ///
 /// Returns `None` until a whole frame is there.
@@ -189,7 +180,7 @@ impl<'a> Header<'a> {
         Ok(state)
     }
 
-    /// Reads an optional header array that earlier versions do not write. Returns `None` if it is absent.
+    /// Reads an optional header array that not every frame of its kind has. Returns `None` if it is absent.
     fn read_optional<T: Deserialize<'a>>(&mut self) -> Option<T> {
         T::deserialize(&mut self.0).ok()
     }

@@ -13,7 +13,7 @@
 //!
 //! Method: many clusters of three nodes in virtual time. Nodes restart, with and without stores, some hundreds of
 //! times. They stand still, are cut off, have wrong and stepping clocks, and catch up from journals and snapshots.
-//! Some are cut off until their peers have forgotten them. Some send messages without times, as released versions do.
+//! Some are cut off until their peers have forgotten them. Some send messages without times, as old stores have them.
 //!
 //! | variable | effect |
 //! |---|---|

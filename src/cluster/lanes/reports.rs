@@ -37,14 +37,10 @@ pub(super) fn need_own_stream(frames: &[Encoded], connection: &Connection) -> bo
 }
 
 /// Sends a batch of report frames on a new QUIC stream, and waits until the peer has received it. A large batch is
-/// compressed if `may_compress`. The stream's first byte says whether it is.
-pub(super) async fn send(
-    connection: Connection,
-    reports: Vec<Encoded>,
-    may_compress: bool,
-) -> Result<(), LinkError> {
+/// compressed. The stream's first byte says whether it is.
+pub(super) async fn send(connection: Connection, reports: Vec<Encoded>) -> Result<(), LinkError> {
     let is_large = reports.iter().map(Encoded::len).sum::<usize>() >= COMPRESS_FROM_BYTES;
-    let (code, mut pieces) = if may_compress && is_large {
+    let (code, mut pieces) = if is_large {
         (COMPRESSED, pack(&reports))
     } else {
         (code(Lane::Progress), gather(reports))

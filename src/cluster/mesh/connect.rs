@@ -59,7 +59,9 @@ pub(super) async fn establish(
                 hub.join_status().reachability().handle_own(addr, clock::now())
             }
             Err(error) if error.is_offence() => {
-                if dialed && error.is_stranger() {
+                if error.is_outdated() {
+                    hub.join_status().handle_outdated_peer(addr, clock::now());
+                } else if dialed && error.is_stranger() {
                     refused();
                 }
                 hub.warnings().note(Incident::Greeting, addr, error)

@@ -223,8 +223,6 @@ impl MeshTask {
         if !self.try_register_address(addr, peer, &connection).await {
             return;
         }
-        let revision = greeted.hello.revision;
-        self.with_core(|core, _| core.handle_peer_revision(peer, revision)).await;
         let next = self.peers.add(peer, addr, established, own);
         self.peers.record_remote_address(peer, connection.remote_address());
         let active_connection_ids =

@@ -21,6 +21,8 @@ pub(super) enum Cause {
     Silent(NodeId),
     /// The handshake with its node fails.
     Rejected,
+    /// Its node is too old for a link.
+    Outdated,
 }
 
 impl Causes {
@@ -77,7 +79,7 @@ impl Causes {
     pub(super) fn silent(&self) -> SmallMap<NodeId, (SocketAddr, Instant)> {
         let silent = self.0.iter().filter_map(|(&addr, &(cause, since))| match cause {
             Cause::Silent(node) => Some((node, (addr, since))),
-            Cause::Left | Cause::Rejected => None,
+            Cause::Left | Cause::Outdated | Cause::Rejected => None,
         });
         silent.collect()
     }

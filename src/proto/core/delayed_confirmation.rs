@@ -3,8 +3,8 @@
 //! A confirmation costs a client and its node more than the message. So a client that skips duplicates by itself is
 //! asked for one only now and then. It is asked promptly whenever somebody could notice the difference:
 //!
-//! - A receipt waits for a message of one of its topics, on any node. A peer of an earlier version does not report its
-//!   receipts, so all topics count as awaited.
+//! - A receipt waits for a message of one of its topics, on any node. Until a peer has reported its receipts, all
+//!   topics count as awaited.
 //! - One of its topics, or the memory of all topics, begins to fill.
 //! - A message could expire before a client that has lost its connection is back, which would look like a gap.
 //! - It has got a gap, or a message for its session alone that is no answer to a call.

@@ -52,7 +52,7 @@ impl Core {
 }
 
 /// Returns the key that is recorded as handled if a running call is withdrawn. So the session's inbox carries the
-/// withdrawal, also in snapshots and through nodes of earlier versions.
+/// withdrawal, also in snapshots.
 fn withdrawal_of(call: &PushKey) -> PushKey {
     PushKey::Named(format!("withdrawn:{call}").into())
 }

@@ -12,7 +12,7 @@ use crate::{
     proto::{
         Op, Position,
         replication::{peers::Source, sync_state::Awaited, uptime::PRECISION},
-        wire::{Encoded, Frame, revision},
+        wire::{Encoded, Frame},
     },
 };
 
@@ -65,22 +65,6 @@ impl Core {
         self.send_awaited_topics(peer);
         self.handle_live(peer, now);
         self.watches.handle_nodes(&self.peers);
-    }
-
-    /// Records that `peer` runs version 0.2.0 or an earlier one.
-    pub fn handle_outdated_peer(&mut self, peer: NodeId) {
-        self.handle_peer_revision(peer, 0);
-    }
-
-    /// Records the revision of the protocol that a peer has named in its hello. Call it before
-    /// [`handle_link_up`](Self::handle_link_up).
-    pub fn handle_peer_revision(&mut self, peer: NodeId, revision: u16) {
-        if revision < revision::OURS {
-            self.peers.liveness.outdated.insert(peer, revision);
-        }
-        if revision < revision::OUTCOMES {
-            self.outcomes.convert_all();
-        }
     }
 
     /// Handles the loss of the link to `peer`. Frames on their way may be lost, and are sent again later.
@@ -175,7 +159,7 @@ impl Core {
                 peer_state.confirmation_due = true;
                 self.peers.wake(Lane::Progress, Some(peer));
             }
-            Frame::Needs { all_messages } => peer_state.needs_all_messages = Some(all_messages),
+            Frame::Needs { all_messages } => peer_state.accepts_batches = !all_messages,
             Frame::Have(have) => self.handle_have(peer, have, now),
             Frame::Detour { to, from, frame } if to != self.id => {
                 self.peers.pass_on(peer, from, to, Encoded::detour(to, from, frame));
@@ -197,8 +181,6 @@ impl Core {
                 &mut self.flight_recorder,
             ),
             Frame::Tick(tick) => {
-                // A tick tells the cluster's running time. A version that sends it also reads compressed reports.
-                peer_state.report_lane.may_compress = true;
                 if let Some((loaded_at, missed)) = self.disk.uptime.handle_peer(tick, now) {
                     self.age_loaded_messages(loaded_at, |_| missed, now);
                 }
@@ -212,10 +194,9 @@ impl Core {
                 self.audiences.handle_grace_periods(&periods, &self.replica, grace, now);
             }
             Frame::Released(released) => self.handle_released(peer, released, now),
-            Frame::AnswersQueries => peer_state.answers_queries = true,
             Frame::ClaimQuery(query) => self.handle_claim_query(peer, &query, now),
             Frame::ClaimAnswer(answer) => self.handle_claim_answer(peer, answer, now),
-            Frame::Hello(_) | Frame::Unknown => {}
+            Frame::AnswersQueries | Frame::Hello(_) | Frame::Unknown => {}
         }
     }
 

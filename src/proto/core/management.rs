@@ -9,8 +9,8 @@ use super::{AttachmentKey, Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, NodeId, Principal, SessionId, TopicName},
     proto::{
-        CloseReason, Detachment, Dismissal, Dismissed, Op, Presence, Recheck, Recipients,
-        SessionRecord, TopicKey, replication::records::RESUMED, sessions::dismissal::Consequence,
+        CloseReason, Detachment, Dismissal, Dismissed, Op, Recheck, Recipients, SessionRecord,
+        TopicKey, replication::records::RESUMED, sessions::dismissal::Consequence,
     },
 };
 
@@ -136,7 +136,7 @@ impl Core {
     }
 
     /// Carries out a dismissal for this node's sessions. The deciding node `by` does so for all sessions that it knows,
-    /// because their owners may be dead, or of an earlier version.
+    /// because their owners may be dead.
     ///
     /// A dismissal takes access away: each session that it concerns either ends, or leaves a topic.
     pub(super) fn handle_dismissal(&mut self, dismissal: Dismissal, by: NodeId, now: Instant) {
@@ -183,19 +183,10 @@ impl Core {
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         let recheck = Recheck { id, user: user.clone() };
         let sessions: Vec<_> = self.replica.people().sessions_of(user).collect();
-        for &session in &sessions {
+        for session in sessions {
             self.mark_rechecked(session, &recheck, now);
         }
         self.update_record(&recheck.record_name().into(), None, now);
-        // An owner of an earlier version ignores the record.
-        for session in sessions {
-            if let Some(record) = self.replica.session(session)
-                && record.presence == Presence::Attached
-                && record.claim.node != self.id
-            {
-                self.commit(Op::Resumed { topic: TopicName::private(session) }, now);
-            }
-        }
         Ok(())
     }
 

@@ -27,8 +27,6 @@ pub(crate) struct MemberFacts {
     pub(crate) is_admitted: bool,
     /// True if this node has waited long enough for its links.
     pub(crate) is_link_overdue: bool,
-    /// The admitted peers of earlier versions, if it is this node that writes their records.
-    pub(crate) earlier_peers: Vec<(NodeId, SocketAddr)>,
     pub(crate) forget_lost_after: Option<Duration>,
 }
 
@@ -49,10 +47,6 @@ impl Core {
         self.edit_members(self.members.mark_dead(&self.peers.liveness), now);
         // A member that was just killed still counts as alive, but has no link. Its successor waits for its death.
         let has_met_all = facts.is_link_overdue || self.peers.live().all(|peer| peer.linked);
-        // An earlier version marks no member that it sees die, and holds no work back.
-        if !facts.earlier_peers.is_empty() && has_met_all && !self.lacks_backlog() {
-            self.edit_members(self.members.mark_unaccounted(&self.peers.liveness), now);
-        }
         if facts.is_admitted && has_met_all && !self.lacks_backlog() {
             self.dismiss_displaced_member(facts.addr, now);
         }
@@ -65,11 +59,6 @@ impl Core {
         if self.members.has_own_record() || facts.is_admitted && is_in_cluster && knows_members {
             let edits = self.members.record_self(facts.addr, &self.peers.liveness);
             self.edit_members(edits, now);
-        }
-        for &(peer, addr) in &facts.earlier_peers {
-            if knows_members && self.peers.liveness.is_live(peer) {
-                self.edit_members(self.members.record_peer(peer, addr, &self.peers.liveness), now);
-            }
         }
     }
 

@@ -1,17 +1,11 @@
 //! Records the [outcomes of calls](crate::proto::pushing::unconfirmed), and delivers them until they are confirmed.
-//!
-//! Earlier versions skip the outcome in a record. So while such a peer may be alive, each outcome is a message. When one
-//! appears, the outcomes that are still unconfirmed become messages too.
 
 use std::{mem::take, sync::Arc, time::Instant};
 
 use super::Core;
 use crate::{
     id::{Cause, PushKey, SessionId, TopicName},
-    proto::{
-        AttachmentKey, Batch, CallOutcome, Op, Position, pushing::unconfirmed::UnconfirmedOutcomes,
-        wire::revision,
-    },
+    proto::{AttachmentKey, Batch, CallOutcome, Op, Position},
 };
 
 /// After so many confirmed outcomes, peers learn of them with the next call. Otherwise they do once a second.
@@ -26,22 +20,6 @@ pub(super) struct OutcomeWork {
     /// The confirmations that peers do not know, and how many outcomes they cover.
     confirmed: Vec<(SessionId, Position)>,
     confirmed_outcomes: usize,
-    conversion: Conversion,
-}
-
-/// How far the unconfirmed outcomes have become messages, for a peer of an earlier version.
-#[derive(Clone, Copy, Debug, Default)]
-enum Conversion {
-    #[default]
-    Done,
-    /// It goes on behind this session, or begins with the first.
-    After(Option<SessionId>),
-}
-
-impl OutcomeWork {
-    pub(super) fn convert_all(&mut self) {
-        self.conversion = Conversion::After(None);
-    }
 }
 
 impl Core {
@@ -59,7 +37,6 @@ impl Core {
         // A session that ends with this push would take its outcomes along.
         let may_travel_with_record = !self.leaving
             && self.pushes.close_reason(session).is_none()
-            && !self.has_peer_that_skips_outcomes()
             && self.replica.has_room_for_outcome(session, key, &outcome);
         if may_travel_with_record {
             self.commit(Op::HandledWith { session, key: key.clone(), outcome }, now);
@@ -110,8 +87,14 @@ impl Core {
     /// Frees the outcomes that a session's client has just confirmed. Peers learn that later.
     pub(super) fn release_confirmed_outcomes(&mut self, session: SessionId) {
         let attachment = self.attachments.of_mut(session);
-        if let Some(number) = attachment.and_then(|attached| attached.outcomes.take_confirmed()) {
-            self.release_outcomes_before(session, number);
+        let Some(number) = attachment.and_then(|attached| attached.outcomes.take_confirmed())
+        else {
+            return;
+        };
+        let (position, count) = self.replica.remove_outcomes_before(session, number);
+        if count > 0 {
+            self.outcomes.confirmed.push((session, position));
+            self.outcomes.confirmed_outcomes += count;
         }
     }
 
@@ -124,54 +107,5 @@ impl Core {
         for sessions in take(&mut self.outcomes.confirmed).chunks(SESSIONS_PER_OPERATION) {
             self.commit(Op::OutcomesConfirmed(sessions.to_vec()), now);
         }
-    }
-
-    /// Prepares the outcomes of a session for its next owner.
-    pub(super) fn hand_outcomes_over(&mut self, session: SessionId, now: Instant) {
-        if self.has_peer_that_skips_outcomes() {
-            self.convert_outcomes(session, now);
-        }
-        self.announce_confirmed_outcomes(now);
-    }
-
-    /// Converts the outcomes of the next slice of sessions, except those whose owners do that themselves. Returns true
-    /// if no session is left.
-    pub(super) fn try_finish_converting_outcomes(&mut self, now: Instant) -> bool {
-        let Conversion::After(after) = take(&mut self.outcomes.conversion) else { return true };
-        let sessions = self.replica.sessions_after(after).take(self.limits.at_once.get());
-        let sessions: Vec<_> = sessions.map(|session| (session.id, session.claim.node)).collect();
-        for &(session, owner) in &sessions {
-            let liveness = &self.peers.liveness;
-            if !liveness.is_live(owner) || liveness.predates(owner, revision::OUTCOMES) {
-                self.convert_outcomes(session, now);
-            }
-            self.outcomes.conversion = Conversion::After(Some(session));
-        }
-        sessions.is_empty()
-    }
-
-    /// Replaces the unconfirmed outcomes of a session by messages.
-    fn convert_outcomes(&mut self, session: SessionId, now: Instant) {
-        let outcomes = self.replica.unconfirmed_outcomes(session).into_iter();
-        let outcomes: Vec<_> = outcomes.flat_map(UnconfirmedOutcomes::iter).cloned().collect();
-        for outcome in outcomes {
-            let cause = outcome.cause(session);
-            if self.send(session, outcome.answer.message, Some(cause), now).is_err() {
-                return; // This node is leaving.
-            }
-            self.release_outcomes_before(session, outcome.number + 1);
-        }
-    }
-
-    fn release_outcomes_before(&mut self, session: SessionId, number: u64) {
-        let (position, count) = self.replica.remove_outcomes_before(session, number);
-        if count > 0 {
-            self.outcomes.confirmed.push((session, position));
-            self.outcomes.confirmed_outcomes += count;
-        }
-    }
-
-    fn has_peer_that_skips_outcomes(&self) -> bool {
-        self.peers.liveness.has_peer_before(revision::OUTCOMES)
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     message::Message,
     proto::{
         CloseReason, Durability, Inbox, Op, PostKey, PushFacts, PushQueue, Recipients, Threshold,
-        pushing::pushes::UnacknowledgedPush, wire::revision,
+        pushing::pushes::UnacknowledgedPush,
     },
 };
 
@@ -156,8 +156,7 @@ impl Core {
     ) {
         let skips_numbers =
             self.replica.inbox(session).is_some_and(|inbox| inbox.would_skip_numbers(key));
-        let numbers_by_kind = !self.peers.liveness.has_peer_before(revision::EVENT_KINDS);
-        let facts = PushFacts { numbers_by_kind, ..facts };
+        let facts = PushFacts { numbers_by_kind: true, ..facts };
         #[cfg(feature = "node")]
         let facts = facts.with_sender(&self.replica, session, message);
         self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);

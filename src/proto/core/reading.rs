@@ -141,7 +141,7 @@ impl Core {
             self.confirm(key, mark);
             self.acknowledge_skipped(key);
         } else if mark != Mark::default() {
-            // A peer of an earlier version forwards a partial confirmation as one of mark 0.
+            // Mark 0 confirms nothing, so it must not resume the topics that are left out.
             let whole = PartialConfirmation { mark: mark.get(), ..Default::default() };
             self.acknowledge_partly(key, &whole);
         }

@@ -5,8 +5,6 @@
 use std::{ops::RangeBounds, time::Instant};
 
 use super::Core;
-#[cfg(feature = "node")]
-use crate::proto::replication::peer::ReportLane;
 use crate::{
     id::{NodeId, SessionId},
     proto::{TopicKey, progress::Report},
@@ -138,9 +136,11 @@ impl Core {
         }
     }
 
-    /// Returns the state of the lane that carries reports to `peer`.
+    /// Sets whether the link to `peer` still carries earlier reports.
     #[cfg(feature = "node")]
-    pub(crate) fn report_lane_mut(&mut self, peer: NodeId) -> Option<&mut ReportLane> {
-        Some(&mut self.peers.get_mut(peer)?.report_lane)
+    pub(crate) fn set_reports_in_flight(&mut self, peer: NodeId, are_in_flight: bool) {
+        if let Some(peer) = self.peers.get_mut(peer) {
+            peer.has_reports_in_flight = are_in_flight;
+        }
     }
 }

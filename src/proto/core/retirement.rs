@@ -61,15 +61,13 @@ impl Core {
         if !is_urgent && !self.replica.topics_mut().summarize(&candidates, at_most) {
             return;
         }
-        // A node of an earlier version would count the kept messages of retired nodes as unread.
-        let has_old_peer = self.peers.live().any(|peer| peer.needs_all_messages.is_none());
         for batch in self.replica.topics().keys_in_memory_order().chunks(preload::BATCH) {
             self.replica.topics().preload_positions(batch);
             for &key in batch {
                 if !is_urgent {
                     self.exclude_if_hiding_messages(key, &mut candidates);
                 }
-                self.exclude_if_still_needed(key, &mut candidates, &retired_by_peers, has_old_peer);
+                self.exclude_if_still_needed(key, &mut candidates, &retired_by_peers);
             }
             if candidates.is_empty() {
                 return;
@@ -136,39 +134,33 @@ impl Core {
     }
 
     /// Keeps dead nodes from being retired, by removing them from `candidates`, while a reader of the topic `key` still
-    /// needs their messages. `retired_by_peers` lists the nodes that a peer has retired already. `has_old_peer` is true
-    /// if a peer runs an earlier version, and then no message counts as read. A quick check comes first, so that the
-    /// log is scanned only if necessary.
+    /// needs their messages. `retired_by_peers` lists the nodes that a peer has retired already. A quick check comes
+    /// first, so that the log is scanned only if necessary.
     fn exclude_if_still_needed(
         &mut self,
         key: TopicKey,
         candidates: &mut Vec<NodeId>,
         retired_by_peers: &[NodeId],
-        has_old_peer: bool,
     ) {
         let log = &self.replica.topics().get(key).log;
         let has_history = log.history.messages > 0;
-        let read_position = || match (has_old_peer, has_history) {
-            (true, _) => Some(Position::new()),
-            (false, true) => self.subscriptions.read_by_all(key, &self.replica),
-            (false, false) => self.subscriptions.received_by_all_readers(key, &self.replica),
+        let read_position = || {
+            if has_history {
+                self.subscriptions.read_by_all(key, &self.replica)
+            } else {
+                self.subscriptions.received_by_all_readers(key, &self.replica)
+            }
         };
         if !log.is_surely_read(candidates, read_position) && log.has_any_of(candidates) {
-            let needed = self.needed_origins(key, retired_by_peers, has_old_peer);
+            let needed = self.needed_origins(key, retired_by_peers);
             candidates.retain(|node| !needed.contains(node));
         }
     }
 
     /// Returns the nodes that cannot be retired yet, because a reader still needs their messages in the topic `key`. In
     /// a topic without a history, the exclusive subscriptions of all nodes count as readers, except for the nodes in
-    /// `retired_by_peers`, which a peer has retired already. If a peer runs an earlier version (`has_old_peer`), no
-    /// message counts as read.
-    fn needed_origins(
-        &mut self,
-        key: TopicKey,
-        retired_by_peers: &[NodeId],
-        has_old_peer: bool,
-    ) -> Vec<NodeId> {
+    /// `retired_by_peers`, which a peer has retired already.
+    fn needed_origins(&mut self, key: TopicKey, retired_by_peers: &[NodeId]) -> Vec<NodeId> {
         let mut needed = Vec::new();
         if self.replica.topics().get(key).log.history.messages == 0 {
             // The node that retires an origin first knows the latest positions of exclusive subscriptions.
@@ -181,11 +173,7 @@ impl Core {
                 .needed_origins(received_position.as_ref());
             needed.extend(origins.into_iter().filter(|origin| !retired_by_peers.contains(origin)));
         }
-        let read_position = if has_old_peer {
-            Some(Position::new())
-        } else {
-            self.subscriptions.read_by_all(key, &self.replica)
-        };
+        let read_position = self.subscriptions.read_by_all(key, &self.replica);
         needed.extend(
             self.replica.topics_mut().get_mut(key).log.needed_origins(read_position.as_ref()),
         );

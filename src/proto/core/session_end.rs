@@ -8,7 +8,7 @@
 //! ```
 //!
 //! An ended session has no connection, and no client can resume it. Only its owner knows all of its pushes, so that
-//! node closes it. Nodes of earlier versions carry the attribute along, and close the session for the dismissal.
+//! node closes it.
 //!
 //! A client that is done sets another attribute, so that each later owner closes its session too. That client keeps its
 //! connection meanwhile, and may cancel the close by resuming the session.
@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// After how long a node closes a session that it has ended, if the owner has not. The first two releases never do.
+/// After how long a node closes a session that it has ended, if the owner has not.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Core {

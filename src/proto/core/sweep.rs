@@ -178,7 +178,7 @@ impl Core {
         } else if messages_before > 0 {
             self.disk.record_time(self.disk.uptime.idle_pause(now), &self.calendar, now);
         }
-        if !is_trimming_done || !self.try_finish_converting_outcomes(now) {
+        if !is_trimming_done {
             self.sweeps.set(Some(now));
             return self.handle_changes(now);
         }

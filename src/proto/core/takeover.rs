@@ -253,7 +253,7 @@ impl Core {
     /// handover then names `next`, the end of this node's journal, which the new owner must apply first. It also lists
     /// the pushes that still run, and the silent nodes that this node has not asked.
     fn release_session(&mut self, session: SessionId, now: Instant) {
-        self.hand_outcomes_over(session, now);
+        self.announce_confirmed_outcomes(now);
         let is_in_doubt = self.is_in_doubt(session, now);
         let running = self.locally_running_pushes(session);
         self.waits.confirmed.remove(&session);

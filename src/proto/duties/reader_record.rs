@@ -33,7 +33,7 @@ impl ReaderRecord {
     pub(in crate::proto) fn decode(value: &[u8]) -> Option<Self> {
         let mut arrays = rmp_serde::Deserializer::from_read_ref(value);
         let (handled, is_taken) = Deserialize::deserialize(&mut arrays).ok()?;
-        // Versions up to `784da0be` neither write nor read the second array.
+        // Old stores lack the second array.
         let (epoch, ahead) = Deserialize::deserialize(&mut arrays).unwrap_or_default();
         Some(Self { handled, is_taken, epoch: LeaseRank::MAX_EPOCH.min(epoch), ahead })
     }
@@ -88,7 +88,7 @@ mod tests {
     use crate::{id::Seq, proto::testing::node};
 
     #[test]
-    fn released_versions_and_this_one_read_each_others_values() {
+    fn a_value_is_read_with_and_without_its_second_array() {
         let at = |seq| Position::from_iter([(node(1), Seq::new(seq))]);
         let value = ReaderRecord { handled: at(3), is_taken: true, epoch: 7, ahead: at(5) };
         let released: (Position, bool) = rmp_serde::from_slice(&value.encode()).unwrap();

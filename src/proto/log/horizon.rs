@@ -20,7 +20,7 @@ pub(crate) struct Horizons {
 }
 
 impl Horizons {
-    /// Reads and merges the horizons that another node has [encoded](Self::encode). An earlier version sends only the
+    /// Reads and merges the horizons that another node has [encoded](Self::encode). An old store has only the
     /// first.
     pub(crate) fn merge(&mut self, encoded: &mut &[u8]) {
         for own in [&mut self.histories, &mut self.others] {

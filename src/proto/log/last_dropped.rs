@@ -13,7 +13,7 @@ use crate::{
 const MAX_ORIGINS: usize = 8;
 
 /// The last dropped message of each origin with its time, the latest last. The time is [`Time::NONE`] without a
-/// history, and if a node of an earlier version has named the message. Such messages have no order, so only the
+/// history, and if an old store has named the message. Such messages have no order, so only the
 /// last one is listed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LastDropped(Vec<(MessageId, Time)>);

@@ -153,11 +153,6 @@ impl Topics {
         }
     }
 
-    /// Returns whether any topic keeps only history, which may be old.
-    pub(in crate::proto) fn has_history_only_topics(&self) -> bool {
-        !self.history_only.is_empty()
-    }
-
     /// Sets the topics whose latest message each new reader gets.
     pub(in crate::proto) fn set_latest(&mut self, latest: Vec<Pattern>) {
         self.last_value_patterns = latest;

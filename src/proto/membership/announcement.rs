@@ -26,7 +26,7 @@ pub enum MemberState {
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only nodes gossip"))]
 pub(crate) enum DatabaseAccess {
-    /// The node has no database, is of an earlier version, or has a trouble that may pass or concern all nodes.
+    /// The node has no database, or has a trouble that may pass or concern all nodes.
     #[default]
     Unknown,
     /// The database answers it quickly.
@@ -86,8 +86,6 @@ pub struct Announcement {
     /// The loopback ports of all nodes that it has known. Their pages may outlive them.
     pub(crate) page_ports: Vec<u16>,
     pub(crate) database: DatabaseAccess,
-    /// True if it writes its own record as a member. Earlier versions do not.
-    pub(crate) records_itself: bool,
     /// Its address, if that is no longer the one by which gossip names it.
     pub(crate) moved_to: Option<SocketAddr>,
     /// The channels of its applications. They never change.
@@ -173,6 +171,7 @@ impl Announcement {
     const LOCAL_URL: &str = "local";
     const PAGE_PORTS: &str = "pages";
     const DATABASE: &str = "db";
+    /// Without this entry, a node of 0.2.2 would write this node's record as a member.
     const RECORDS_ITSELF: &str = "member";
     /// The mesh sets this entry by itself, so it is not among the [`entries`](Self::entries).
     pub(crate) const MOVED_TO: &str = "at";
@@ -189,7 +188,7 @@ impl Announcement {
             (Self::LOCAL_URL, self.local_url.clone().unwrap_or_default()),
             (Self::PAGE_PORTS, self.page_ports.iter().map(|port| format!("{port} ")).collect()),
             (Self::DATABASE, self.database.name().to_owned()),
-            (Self::RECORDS_ITSELF, if self.records_itself { "1" } else { "" }.to_owned()),
+            (Self::RECORDS_ITSELF, "1".to_owned()),
         ];
         entries.extend(self.catalog.entries());
         entries
@@ -216,7 +215,6 @@ impl Announcement {
             local_url: entry(Self::LOCAL_URL).filter(|url| is_url(url)).map(str::to_owned),
             page_ports: ports.filter_map(|port| port.parse().ok()).collect(),
             database: DatabaseAccess::read(entry(Self::DATABASE)),
-            records_itself: entry(Self::RECORDS_ITSELF) == Some("1"),
             moved_to: entry(Self::MOVED_TO).and_then(|addr| addr.parse().ok()),
             catalog: Catalog::read(entry),
         }
@@ -239,7 +237,6 @@ mod tests {
             local_url: Some("http://127.0.0.1:8080".into()),
             page_ports: vec![8080, 8081],
             database: DatabaseAccess::Lost,
-            records_itself: true,
             moved_to: None,
             catalog: Catalog::EMPTY,
         }

@@ -28,8 +28,6 @@ pub(crate) struct Liveness {
     strangers: SmallMap<NodeId, Instant>,
     /// The dead nodes that were lost without a goodbye, and so may return.
     pub(crate) silent: BTreeSet<NodeId>,
-    /// The nodes that speak an earlier [revision](crate::proto::wire::revision) of the protocol, each with its own.
-    pub(crate) outdated: SmallMap<NodeId, u16>,
 }
 
 impl Liveness {
@@ -40,7 +38,6 @@ impl Liveness {
             dead: SmallMap::new(),
             strangers: SmallMap::new(),
             silent: BTreeSet::new(),
-            outdated: SmallMap::new(),
         }
     }
 
@@ -77,20 +74,6 @@ impl Liveness {
         self.dead.remove(&node);
         self.silent.remove(&node);
         self.strangers.remove(&node);
-        if !self.is_live(node) {
-            self.outdated.remove(&node);
-        }
-    }
-
-    /// Returns whether a node that lacks a revision is alive, or may be.
-    pub(crate) fn has_peer_before(&self, revision: u16) -> bool {
-        let may_be_alive = |node| self.live.contains(node) || self.silent.contains(node);
-        self.outdated.iter().any(|(node, own)| *own < revision && may_be_alive(node))
-    }
-
-    /// Returns whether a node is known to lack a revision.
-    pub(crate) fn predates(&self, node: NodeId, revision: u16) -> bool {
-        self.outdated.get(&node).is_some_and(|own| *own < revision)
     }
 
     /// Returns the other nodes that are alive.

@@ -172,30 +172,6 @@ impl MemberRecords {
         edits
     }
 
-    /// Writes the record of a live peer whose version writes none.
-    pub(crate) fn record_peer(
-        &self,
-        peer: NodeId,
-        addr: SocketAddr,
-        liveness: &Liveness,
-    ) -> Vec<MemberEdit> {
-        match self.all.get(&peer) {
-            Some((record, _)) if record.state == Standing::Lost => {
-                vec![MemberEdit::Set(
-                    peer,
-                    MemberRecord { state: Standing::Present, ..record.clone() },
-                )]
-            }
-            Some(_) => Vec::new(),
-            None => {
-                let predecessor = self.choose_predecessor(&addr.to_string(), |_| true, liveness);
-                let mut edits = vec![MemberEdit::Set(peer, MemberRecord::new(addr, predecessor))];
-                edits.extend(predecessor.map(MemberEdit::Remove));
-                edits
-            }
-        }
-    }
-
     /// Marks a member that leaves on purpose.
     pub(crate) fn mark_left(&self, node: NodeId) -> Option<MemberEdit> {
         let (record, _) = self.all.get(&node).filter(|_| self.contains(node))?;

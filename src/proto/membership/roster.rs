@@ -32,7 +32,6 @@ static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     local_url: None,
     page_ports: Vec::new(),
     database: DatabaseAccess::Unknown,
-    records_itself: false,
     moved_to: None,
     catalog: super::catalog::Catalog::EMPTY,
 };
@@ -51,12 +50,6 @@ impl Member {
 
     pub(super) fn announcement(&self) -> &Announcement {
         self.announcement.as_deref().unwrap_or(&DEFAULT_ANNOUNCEMENT)
-    }
-
-    /// Returns whether the node writes its own record as a member.
-    #[cfg(feature = "node")]
-    pub(crate) fn records_itself(&self) -> bool {
-        self.announcement().records_itself
     }
 
     /// Returns whether the node leaves its work to those with a database.

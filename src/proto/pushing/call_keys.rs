@@ -54,15 +54,6 @@ impl CallKeys {
         self.0.iter().rev().any(|span| span.overlaps(&call) && span.bits & call.bits != 0)
     }
 
-    /// Returns names for nodes that read no spans, the latest first. They include the last `count` calls, as far as the
-    /// numbers of each span have arrived in order.
-    pub(super) fn latest_names(&self, count: usize) -> impl Iterator<Item = Arc<str>> {
-        self.0.iter().rev().take(count).flat_map(move |span| {
-            let numbers = span.numbers().rev().take(count);
-            numbers.map(|number| PushKey::question(span.run_id, number).to_name())
-        })
-    }
-
     pub(super) fn is_full(&self) -> bool {
         self.0.len() >= MAX_SPANS
     }
@@ -152,11 +143,6 @@ impl Span {
             && self.first <= other.last.saturating_add(blocks)
             && other.first <= self.last.saturating_add(blocks)
     }
-
-    fn numbers(&self) -> impl DoubleEndedIterator<Item = u64> {
-        let indices = u64::from(self.first) * BLOCK_LEN..(u64::from(self.last) + 1) * BLOCK_LEN;
-        indices.filter(|index| self.bits & (1 << (index % BLOCK_LEN)) != 0).map(|index| index + 1)
-    }
 }
 
 /// Merges two lists that have their latest items last, by each item's distance from the end.
@@ -203,7 +189,6 @@ mod tests {
                     "seed {seed}"
                 );
             }
-            assert_eq!(calls.latest_names(usize::MAX).count(), set.len(), "seed {seed}");
         }
     }
 

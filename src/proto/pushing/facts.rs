@@ -1,7 +1,7 @@
 //! [`PushFacts`]: what only the node that accepts a push can know about it.
 //!
 //! The facts are a part of the operation that accepts the push, so every node that runs it has the same ones. They stand
-//! outside of the key and the message, which the client has written. A node of an earlier version records none.
+//! outside of the key and the message, which the client has written. Old stores may have none.
 
 use crate::id::PushKey;
 #[cfg(feature = "node")]
@@ -19,7 +19,7 @@ pub struct PushFacts {
     pub is_from_writer: bool,
     /// True if the key names this push in all sessions of its sender.
     pub has_unique_key: bool,
-    /// True if all nodes could number the handler's events by their kinds, which version 0.2.0 does not.
+    /// True if the handler's events are numbered by their kinds. A store of 0.2.0 has pushes for which they are not.
     pub numbers_by_kind: bool,
 }
 

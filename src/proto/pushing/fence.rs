@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use crate::{
     id::{Epoch, MessageId, NodeId},
-    proto::{Backoff, Position, Released, Replica, Stamp, Threshold, replication::peers::Peers},
+    proto::{Backoff, Position, Released, Replica, Threshold, replication::peers::Peers},
 };
 
 /// The pauses before a query is repeated. The first query waits one pause for the handover.
@@ -147,11 +147,6 @@ impl Fence {
         self.handover = Handover::From(from);
         self.unanswered.clear();
         self.awaited.advance(from, next);
-        for (origin, next) in released.awaited.iter() {
-            if peers.liveness.is_live(origin) {
-                self.awaited.advance(origin, next);
-            }
-        }
     }
 
     /// Records a peer's answer to the current query, unless a handover has made answers unnecessary.
@@ -162,35 +157,22 @@ impl Fence {
         }
     }
 
-    /// Returns the peers to query now about this node's `claim`, and schedules the next round. Stops waiting for peers
-    /// that are cut off, and for peers of an earlier version that have stored the claim.
+    /// Returns the peers to query now, and schedules the next round. Stops waiting for peers that are cut off.
     ///
     /// A peer without a link is asked through other nodes, and counts as cut off after `MAX_DETOURS` such attempts.
     /// Returns nothing if the next round is not due.
-    pub(super) fn poll_queries(
-        &mut self,
-        claim: Stamp,
-        peers: &Peers,
-        now: Instant,
-    ) -> Vec<NodeId> {
+    pub(super) fn poll_queries(&mut self, peers: &Peers, now: Instant) -> Vec<NodeId> {
         if now < self.next_query_at {
             return Vec::new();
         }
-        let is_repeated = self.query_rounds > 0;
         self.next_query_at = now + QUERY_BACKOFF.pause(self.query_rounds);
         self.query_rounds = self.query_rounds.saturating_add(1);
         self.unanswered.retain_mut(|(node, detours)| {
-            let Some(peer) = peers.get(*node).filter(|peer| peer.linked) else {
-                *detours += 1;
-                return !Threshold::FenceDetours.is_crossed_if(*detours > MAX_DETOURS);
-            };
-            // An earlier version answers no query. It has given the session up once it has stored the claim.
-            let has_given_up =
-                is_repeated && !peer.answers_queries && claim.is_known_at(&peer.have);
-            if has_given_up {
-                self.awaited.merge(&peer.have);
+            if peers.is_linked(*node) {
+                return true;
             }
-            !has_given_up
+            *detours += 1;
+            !Threshold::FenceDetours.is_crossed_if(*detours > MAX_DETOURS)
         });
         self.unanswered.iter().map(|&(node, _)| node).collect()
     }

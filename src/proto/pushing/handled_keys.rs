@@ -25,7 +25,7 @@ pub struct HandledKeys {
     runs: Vec<(u64, Range<u64>)>,
     /// The named keys, the latest first.
     named: Vec<Arc<str>>,
-    /// Frames have this and `sender` in an array of their own, which released versions skip.
+    /// Frames have this and `sender` in an array of their own.
     #[serde(skip)]
     pub(in crate::proto) calls: CallKeys,
     /// Whose session it was, if that is known. The keys count only in the later sessions of that sender.
@@ -98,18 +98,12 @@ impl HandledKeys {
         self.sender = self.sender.take().or(other.sender);
     }
 
-    /// Completes decoded keys with the array that released versions lack, and frees the names of calls.
+    /// Completes decoded keys with their further array. Old stores lack it, and have the calls among the names.
     pub(in crate::proto) fn complete(&mut self, further: Option<(CallKeys, Option<Sender>)>) {
         (self.calls, self.sender) =
             further.unwrap_or_else(|| (CallKeys::among(self.named.iter().rev()), None));
         self.named.retain(|name| CallKey::of_name(name).is_none());
         self.named.shrink_to_fit();
-    }
-
-    /// Returns the keys as released versions read them, with the latest calls among the names.
-    pub(in crate::proto) fn for_released_versions(&self) -> impl Serialize {
-        let calls = self.calls.latest_names(MAX_NAMED).take(MAX_NAMED);
-        (&self.runs, calls.chain(self.named.iter().cloned()).collect::<Vec<_>>())
     }
 
     pub(in crate::proto) fn is_empty(&self) -> bool {

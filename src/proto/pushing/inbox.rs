@@ -21,7 +21,6 @@
 //! 2. No push is open twice.
 
 mod named_keys;
-mod recent_calls;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -31,10 +30,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use self::{
-    named_keys::{MAX_NAMED, NAMED_FOR, NamedKeys},
-    recent_calls::RecentCalls,
-};
+use self::named_keys::{MAX_NAMED, NAMED_FOR, NamedKeys};
 use super::{
     call_keys::{CallKey, CallKeys, interleave},
     facts::PushFacts,
@@ -163,7 +159,6 @@ pub struct Inbox {
     /// The client's runs with their ids. The one that was used last comes last.
     runs: Vec<(u64, ClientRun)>,
     calls: CallKeys,
-    recent_calls: RecentCalls,
     /// The names that are not those of calls.
     named: NamedKeys,
     /// True once `calls` has been full, or a merged inbox may have forgotten keys.
@@ -362,15 +357,11 @@ impl Inbox {
         named.retain(|(age, _)| *age < Some(NAMED_FOR));
         let calls = CallMemory {
             keys: self.calls.clone(),
-            recent: self.recent_calls.count(now),
+            unused: 0,
             may_have_forgotten: self.may_have_forgotten
                 || named.len() < count
                 || count >= MAX_NAMED,
         };
-        // A released node keeps only the last `MAX_NAMED` names. Neither kind may displace all of the other.
-        let at = named.len().saturating_sub(MAX_NAMED / 2);
-        let latest: Vec<_> = self.calls.latest_names(calls.recent.into()).take(MAX_NAMED).collect();
-        named.splice(at..at, latest.into_iter().rev().map(|name| (now.and_then(age), name)));
         InboxMemory {
             runs: self.runs.clone(),
             outcomes: Vec::new(),
@@ -428,7 +419,6 @@ impl Inbox {
         }
         let calls = memory.calls.unwrap_or_else(|| CallMemory::among(&memory.named));
         self.calls.merge(calls.keys);
-        self.recent_calls.merge(calls.recent, now);
         self.may_have_forgotten |= calls.may_have_forgotten || self.calls.is_full();
         let ages = memory.ages.into_iter().chain(std::iter::repeat(0));
         let named = memory.named.into_iter().zip(ages);
@@ -474,7 +464,6 @@ impl Inbox {
         }
         if let Some(call) = CallKey::of(key) {
             self.calls.insert(call);
-            self.recent_calls.add(1, now);
             self.may_have_forgotten |= self.calls.is_full();
             return true;
         }
@@ -551,13 +540,13 @@ impl ClientRun {
 pub struct InboxMemory {
     runs: Vec<(u64, ClientRun)>,
     named: Vec<Arc<str>>,
-    /// The age of each name, in seconds. Frames have them in an array of their own, which older versions skip.
+    /// The age of each name, in seconds. Frames have them in an array of their own.
     #[serde(skip)]
     pub(in crate::proto) ages: Vec<u16>,
     /// The answers to keyed pushes. Frames have them behind the ages.
     #[serde(skip)]
     pub(in crate::proto) answers: Vec<KeptAnswer>,
-    /// Frames have this behind the answers. Released versions send only the names of calls.
+    /// Frames have this behind the answers. Old stores have the calls among the names instead.
     #[serde(skip)]
     pub(in crate::proto) calls: Option<CallMemory>,
     /// The unconfirmed outcomes, each with the operation that has brought it. Frames have them last.
@@ -565,22 +554,21 @@ pub struct InboxMemory {
     pub(in crate::proto) outcomes: Vec<(MessageId, KeptAnswer)>,
 }
 
-/// The part of an [`InboxMemory`] that released versions skip.
+/// What an [`InboxMemory`] knows of calls.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub(in crate::proto) struct CallMemory {
     keys: CallKeys,
-    /// The count of [`RecentCalls`].
-    recent: u16,
+    /// Keeps the place of the next field in the frame.
+    unused: u16,
     /// True if keys of any kind may be missing, because of a limit or their age.
     may_have_forgotten: bool,
 }
 
 impl CallMemory {
-    /// Returns the calls among the names that a released version has sent.
+    /// Returns the calls among the names of an old store.
     fn among(names: &[Arc<str>]) -> Self {
-        let recent = u16::try_from(names.len()).unwrap_or(u16::MAX);
         let may_have_forgotten = names.len() >= MAX_NAMED;
-        Self { keys: CallKeys::among(names.iter()), recent, may_have_forgotten }
+        Self { keys: CallKeys::among(names.iter()), unused: 0, may_have_forgotten }
     }
 }
 
@@ -746,17 +734,14 @@ mod tests {
     }
 
     #[test]
-    fn released_nodes_send_and_get_the_latest_calls_as_names() {
+    fn the_calls_among_the_names_of_an_old_store_are_remembered() {
         let now = start();
-        let inbox = inbox_with((1..=3_000).map(|number| call(0, number)), now);
-        let released = InboxMemory { calls: None, ..inbox.memory(Some(now)) };
-        assert_eq!([released.named.len(), released.ages.len()], [MAX_NAMED; 2]);
-        let mut copy = Inbox::default();
-        copy.merge(released.clone(), Vec::new(), |_| true, |_| true, now);
-        assert!((1..=3_000).filter(|&number| copy.has(&call(0, number), now)).eq(1_977..=3_000));
-        assert_eq!(copy.named.iter().count(), 0);
-        assert_eq!(copy.memory(Some(now)).named, released.named);
-        assert!(inbox.memory(Some(now + 2 * NAMED_FOR)).named.is_empty());
+        let named = (1_977..=3_000).map(|number| call(0, number).to_name()).collect();
+        let stored = InboxMemory { named, ..InboxMemory::default() };
+        let mut inbox = Inbox::default();
+        inbox.merge(stored, Vec::new(), |_| true, |_| true, now);
+        assert!((1..=3_000).filter(|&number| inbox.has(&call(0, number), now)).eq(1_977..=3_000));
+        assert_eq!(inbox.named.iter().count(), 0);
     }
 
     #[test]

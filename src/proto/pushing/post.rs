@@ -16,7 +16,7 @@ pub struct Post {
     /// The id of the attachment's series of marks, and the mark up to which the client confirms receipt. See
     /// [`Core::set_series`](crate::proto::Core::set_series).
     pub confirmed: Option<(u64, Mark)>,
-    /// A confirmation that leaves topics out. The mark in `confirmed` is 0 then, which earlier versions ignore.
+    /// A confirmation that leaves topics out. The mark in `confirmed` is 0 then.
     pub(crate) partial: Option<Box<PartialConfirmation>>,
     /// Messages that must not be lost, in the order in which the handler receives them.
     pub pushes: Vec<(PushKey, Message)>,

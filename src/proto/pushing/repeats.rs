@@ -58,7 +58,7 @@ impl HandlerRun {
             Numbering { total: self.numbering.total.and(Some(0)), ..Numbering::default() };
     }
 
-    /// Counts a message that is never a repeat, because earlier versions give it a number.
+    /// Counts a message that is never a repeat, because [`Numbering::total`] includes it.
     pub(crate) fn skip(&mut self) {
         self.numbering.next_of_all();
     }
@@ -73,7 +73,7 @@ impl HandlerRun {
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Numbering {
     counts: InlineMap<EventKind, u32>,
-    /// The count of all events, if the push may run on version 0.2.0 or earlier. Those use it as the index.
+    /// The count of all events, for a push that began on 0.2.0 or earlier. Its stored events have that as their index.
     total: Option<u32>,
     /// How many indices this run has got.
     given: usize,
@@ -107,7 +107,7 @@ impl Numbering {
     }
 }
 
-/// The events that the runs of one call have published. It lacks those from the snapshot of an earlier version.
+/// The events that the runs of one call have published. It lacks those from the checkpoint of an old store.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(crate) struct EarlierEvents {
     by_index: InlineMap<u32, EarlierEvent>,
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_push_of_an_earlier_version_counts_all_events_and_repeats_only_their_kinds() {
+    fn a_push_from_an_old_store_counts_all_events_and_repeats_only_their_kinds() {
         let [a, b, c] = ["/a", "/b", "/c"].map(|topic| kind(topic, "hello"));
         let earlier = &mut EarlierEvents::default();
         assert_eq!(run(Some(0), &[a, b, a], earlier), [0, 1, 2]);

@@ -27,7 +27,7 @@ pub(crate) struct Runner(pub(crate) MessageId);
 
 impl Runner {
     /// Returns the key that the runner records as handled if it leaves the push to another node. So the session's inbox
-    /// carries the resignation, also in snapshots and through nodes of earlier versions.
+    /// carries the resignation, also in snapshots.
     pub(crate) fn resignation(self) -> PushKey {
         PushKey::Named(format!("resigned:{}", self.0).into())
     }

@@ -13,7 +13,7 @@ use crate::{
     proto::{Position, Stamp},
 };
 
-/// The name of a series. Nodes of earlier versions draw it at random, and it then says nothing.
+/// The name of a series. A client may send any number, and one without the marker says nothing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SeriesName(pub(crate) u64);
 
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn the_random_name_of_an_earlier_version_says_nothing() {
+    fn a_name_without_the_marker_says_nothing() {
         let name = SeriesName(0x0123_4567_89ab_cdef);
         assert!(!name.is_ahead_of(&Position::new()));
         assert!(!name.is_from_outside([NODE].into_iter()));

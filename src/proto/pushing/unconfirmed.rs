@@ -124,12 +124,9 @@ pub(in crate::proto) struct UnconfirmedOutcome {
 impl UnconfirmedOutcome {
     /// Returns the outcome as the message that transports know. `topic` is the session's private one.
     pub(in crate::proto) fn to_entry(&self, session: SessionId, topic: TopicName) -> Entry {
+        let cause = Cause::answer(session, self.answer.key.clone(), self.answer.kind);
         Entry::new(self.id, topic, Recipients::Everyone, self.answer.message.clone())
-            .caused_by(Some(self.cause(session)))
-    }
-
-    pub(in crate::proto) fn cause(&self, session: SessionId) -> Cause {
-        Cause::answer(session, self.answer.key.clone(), self.answer.kind)
+            .caused_by(Some(cause))
     }
 }
 

@@ -170,7 +170,7 @@ impl Waits {
         let mut missing = None;
         let mut next_check = now + QUERY_BACKOFF.longest;
         if let Some(fence) = &mut wait.fence {
-            for to in fence.poll_queries(claim, peers, now) {
+            for to in fence.poll_queries(peers, now) {
                 let query = ClaimQuery::new(to, session, fence.query, claim);
                 peers.route(to, Encoded::claim_query(&query));
             }

@@ -4,7 +4,7 @@
 //! entries. Each of those says that the client has the messages of one origin in one topic, up to some number. They
 //! stand for the session's other topics, and for what the client has from other nodes and this node lacks.
 //!
-//! A further entry has the form of any other, so that nodes of earlier versions can read the token. Its origin is mixed
+//! A further entry has the form of any other. Its origin is mixed
 //! with the topic's name, and its number has the highest bit set. Such entries only ever prevent duplicates: to forget
 //! one loses no message.
 

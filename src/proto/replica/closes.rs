@@ -83,7 +83,7 @@ impl Replica {
     /// Closes a session, whichever node has claimed it, so the outcome does not depend on the order of arrival.
     ///
     /// `knew` covers the operations that the closing node had. If the session has open pushes beyond that, the close is
-    /// deferred until they are handled. `knew` is `None` for the close of an earlier version. Then only the session's
+    /// deferred until they are handled. `knew` is `None` for a close from an old store. Then only the session's
     /// owner defers it, for pushes that arrived after its last pause.
     pub(super) fn apply_close(
         &mut self,

@@ -75,17 +75,14 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) have: Position,
     /// Set from when the peer joins or returns, until it has caught up with this node.
     pub(in crate::proto) newcomer: Option<Newcomer>,
-    /// True if the peer has announced that it answers queries about claims.
-    pub(in crate::proto) answers_queries: bool,
     /// When the peer last confirmed further operations of this node.
     pub(in crate::proto) confirmed_at: Option<Instant>,
     /// How much of this node's journal the peer was asked to confirm at once.
     pub(in crate::proto) asked: Seq,
     pub(in crate::proto) round_trip: RoundTrip,
-    /// Whether the peer needs every message at once. `None` for a peer of an earlier version, which does not say so,
-    /// and does not ask for confirmations either.
-    pub(in crate::proto) needs_all_messages: Option<bool>,
-    /// The topics in which receipts of the peer wait. `None` for a peer of an earlier version, which does not say so.
+    /// True if the peer has announced that it does not need every message at once.
+    pub(in crate::proto) accepts_batches: bool,
+    /// The topics in which receipts of the peer wait. `None` until it has named them, or if they are too many.
     pub(in crate::proto) awaits: Option<BTreeSet<TopicName>>,
     /// Whether this node needs every message at once, as last announced to the peer.
     pub(in crate::proto) announced_needs_all: Option<bool>,
@@ -120,7 +117,8 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) unreported_topics: Vec<TopicKey>,
     /// The latest unsent progress report for each topic.
     pub(in crate::proto) reports: BTreeMap<TopicKey, Encoded>,
-    pub(in crate::proto) report_lane: ReportLane,
+    /// True while earlier reports are on their way. Later ones on a topic replace each other meanwhile.
+    pub(in crate::proto) has_reports_in_flight: bool,
     /// The peer's reports that are held back, because they refer to operations that this node lacks.
     pub(in crate::proto) held_reports: HeldReports,
     /// The newest snapshot from the peer, while its parts arrive.
@@ -163,16 +161,6 @@ impl Peer {
         self.have.forget(origin);
         self.sending.remove(&origin);
     }
-}
-
-/// The flags about progress reports that the core shares with the writer of a link.
-#[derive(Debug, Default)]
-pub(crate) struct ReportLane {
-    /// True while earlier reports are on their way. Later ones on a topic replace each other meanwhile.
-    pub(crate) is_busy: bool,
-    /// True if the peer has sent a tick. Such a version also reads compressed reports.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node compresses"))]
-    pub(crate) may_compress: bool,
 }
 
 /// How many forwarded posts may await a peer's answer. At the limit, the client must post again later.

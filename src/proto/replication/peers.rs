@@ -100,12 +100,10 @@ impl Peers {
     /// posts that the peer has not answered.
     pub(crate) fn handle_link_down(&mut self, node: NodeId) -> Vec<PostKey> {
         let Some(peer) = self.all.get_mut(&node) else { return Vec::new() };
-        let Peer { have, newcomer, answers_queries, needs_all_messages, forwarded_posts, .. } =
-            std::mem::take(peer);
-        peer.answers_queries = answers_queries;
+        let Peer { have, newcomer, accepts_batches, forwarded_posts, .. } = std::mem::take(peer);
         peer.have = have;
         peer.newcomer = newcomer;
-        peer.needs_all_messages = needs_all_messages;
+        peer.accepts_batches = accepts_batches;
         forwarded_posts.into_unanswered().collect()
     }
 
@@ -385,19 +383,14 @@ impl Peers {
         if is_due || is_late {
             peer_state.position_deadline = None;
             // A peer that has not retired an origin yet must learn that this node has all of it.
-            let includes_retired = is_due && peer_state.needs_all_messages.is_some();
-            frames.push(Encoded::have(if includes_retired {
-                replica.known()
-            } else {
-                replica.applied()
-            }));
+            frames.push(Encoded::have(if is_due { replica.known() } else { replica.applied() }));
         } else if is_confirmation_due {
             let stored = (peer, replica.applied().get(peer));
             frames.push(Encoded::have(
                 &[stored, (self.own, self.batching.urgent)].into_iter().collect(),
             ));
         }
-        if !peer_state.report_lane.is_busy && !peer_state.reports.is_empty() {
+        if !peer_state.has_reports_in_flight && !peer_state.reports.is_empty() {
             frames.extend(std::mem::take(&mut peer_state.reports).into_values());
         }
         frames

@@ -6,7 +6,7 @@
 pub struct Choice(u8);
 
 impl Choice {
-    /// No choice is recorded. The topic cannot be a channel, or a node of `784da0be` or earlier has written the join.
+    /// No choice is recorded. The topic cannot be a channel, or the join comes from an old store.
     pub(crate) const UNRECORDED: Self = Self(0);
     /// The application has joined the session. Nobody checks that.
     pub(crate) const APPLICATION: Self = Self(1);

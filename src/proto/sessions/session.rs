@@ -21,7 +21,7 @@
 //! its attachment. A closed session never comes back: later operations on it are ignored.
 //!
 //! The serialized structs of this file are the wire and disk format. They cannot get further fields, because
-//! earlier versions refuse longer arrays. New data goes into a further array of the frame: see [`crate::proto::wire`].
+//! peers of 0.2.2 refuse longer arrays. New data goes into a further array of the frame: see [`crate::proto::wire`].
 
 use std::sync::Arc;
 
@@ -117,7 +117,7 @@ pub struct Membership {
     pub until: Option<Position>,
     /// The position up to which its client has the messages. It begins where the session joined.
     pub acknowledged: Position,
-    /// Who has chosen it. Frames have that in an array of their own, which older versions skip.
+    /// Who has chosen it. Frames have that in an array of their own.
     #[serde(skip)]
     pub(crate) choice: Choice,
 }
@@ -166,7 +166,7 @@ impl Membership {
     pub fn merge(&mut self, other: Self) {
         let (earlier, later) =
             if other.stamp > self.stamp { (&*self, &other) } else { (&other, &*self) };
-        // A leave does not carry the choice, and an earlier version passes a join on without it.
+        // A leave does not carry the choice, and nor does a join in an old store.
         let may_omit_choice = later.until.is_some() || later.stamp == earlier.stamp;
         self.choice = match later.choice {
             Choice::UNRECORDED if may_omit_choice => earlier.choice,
@@ -192,7 +192,7 @@ pub struct SessionState {
     pub memberships: Vec<(TopicName, Membership)>,
     /// The topics from which it has departed after receiving everything, and when it left them.
     pub departed: Vec<(TopicName, Stamp)>,
-    /// The session's attributes. Frames have them in an array of their own, which older versions skip.
+    /// The session's attributes. Frames have them in an array of their own.
     #[serde(skip)]
     pub attributes: Attributes,
 }
@@ -378,9 +378,6 @@ pub struct Released {
     pub next: Option<Seq>,
     /// How far the client had read in each topic, as exactly as the sender knew.
     pub positions: Vec<(TopicName, Position)>,
-    /// The operations of earlier owners that the sender still waited for. Only earlier versions name any.
-    #[serde(skip)]
-    pub(crate) awaited: Position,
     /// The pushes that the handlers of earlier owners are still running.
     #[serde(skip)]
     pub(crate) running: Running,
@@ -399,15 +396,7 @@ impl Released {
         next: Option<Seq>,
         positions: Vec<(TopicName, Position)>,
     ) -> Self {
-        Self {
-            session,
-            epoch,
-            next,
-            positions,
-            awaited: Position::new(),
-            running: Running(Vec::new()),
-            left_out: Vec::new(),
-        }
+        Self { session, epoch, next, positions, running: Running(Vec::new()), left_out: Vec::new() }
     }
 }
 

@@ -60,16 +60,11 @@ impl Encoded {
     /// Encodes the frame that hands over what this node knew of a session when another one claimed it.
     pub fn released(released: &Released) -> Self {
         let head = Head::new(kind::RELEASED).array(released);
-        if !released.running.is_empty() || !released.left_out.is_empty() {
-            head.array(&(&released.awaited,))
-                .array(&released.running)
-                .array(&released.left_out)
-                .end()
-        } else if released.awaited != Position::new() {
-            head.array(&(&released.awaited,)).end()
-        } else {
-            head.end()
+        if released.running.is_empty() && released.left_out.is_empty() {
+            return head.end();
         }
+        let unused = (Position::new(),);
+        head.array(&unused).array(&released.running).array(&released.left_out).end()
     }
 
     /// Encodes the frame that forwards a client's post: its pushes, and what it confirms. `number` identifies the post.
@@ -205,7 +200,7 @@ impl Encoded {
     /// Encodes part `index` of this node's snapshot `number`.
     pub fn snapshot(number: u64, index: u32, part: &SnapshotPart) -> Self {
         let head = |kind| Head::new(kind).array(&(number, index));
-        // Newer kinds of parts are appended to an empty `Lost` part, which earlier versions can decode.
+        // Several kinds of parts begin as an empty `Lost` part, and differ in the arrays that follow.
         let nothing_lost = |topic: &str| head(kind::SNAPSHOT_LOST).array(&(topic, Position::new()));
         let no_keys = |topic: &str| nothing_lost(topic).array(&[(); 0]);
         match part {
@@ -220,7 +215,7 @@ impl Encoded {
                 head(kind::SNAPSHOT_LOST).array(&(topic, before)).end()
             }
             SnapshotPart::Keys { topic, keys, ages } => {
-                // A further array would make earlier versions take this for another kind of part.
+                // A further array would make this another kind of part.
                 let ages = ages.iter().flat_map(|age| (age.as_millis() as u32).to_be_bytes());
                 nothing_lost(topic).array(keys).payload(ages.collect())
             }
@@ -275,7 +270,7 @@ impl Encoded {
         if age.is_zero() || self.head[4] != kind::PUBLISHED {
             return self;
         }
-        // The age follows the id, the topic, the trace and the time. Earlier versions may omit the last two.
+        // The age follows the id, the topic, the trace and the time. A message from an old store may lack the last two.
         let mut rest = &self.head[PREFIX_BYTES..];
         let found =
             (0..4).take_while(|_| rmp_serde::from_read::<_, IgnoredAny>(&mut rest).is_ok()).count();
@@ -336,7 +331,7 @@ impl Encoded {
     }
 }
 
-/// The placeholder topic of a snapshot part that earlier versions decode as an empty `Lost` part.
+/// The placeholder topic of a snapshot part that concerns none.
 const NO_TOPIC: &str = "-";
 
 /// The longest head that needs no allocation: that of a message whose topic has about 35 bytes.
@@ -400,7 +395,7 @@ impl Head {
 
     /// Ends the frame of a close with the pushes that it has covered.
     fn covered_pushes(self, knew: &Position, handled: &crate::proto::HandledKeys) -> Encoded {
-        let head = self.array(&(knew, handled.for_released_versions()));
+        let head = self.array(&(knew, handled));
         if handled.is_empty() {
             head.end()
         } else {
@@ -409,7 +404,6 @@ impl Head {
     }
 
     /// Ends the frame of an inbox with the ages of its names, its kept answers, its calls and its unconfirmed outcomes.
-    /// Earlier versions skip these.
     fn ages_and_answers(self, memory: &InboxMemory) -> Encoded {
         let InboxMemory { ages, answers, calls, outcomes, .. } = memory;
         if answers.is_empty() && calls.is_none() && outcomes.is_empty() {

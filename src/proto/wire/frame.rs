@@ -1,7 +1,7 @@
 //! Decoding of the frames that peers send.
 //!
-//! `header.read` takes the header's next MessagePack array. `read_optional` takes one that earlier versions do not
-//! send.
+//! `header.read` takes the header's next MessagePack array. `read_optional` takes one that may be absent,
+//! because it would be empty or because the frame comes from an old store.
 
 use std::{collections::BTreeMap, iter::zip, sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ use crate::{
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Frame {
-    /// The peer answers a [`ClaimQuery`]. Earlier versions do not.
+    /// The peer answers a [`ClaimQuery`]. All peers do, but a node of 0.2.2 must be told.
     AnswersQueries,
     /// Receipts of the peer begin or cease to wait for the confirmations of a topic's clients.
     Awaits {
@@ -206,10 +206,10 @@ impl Frame {
             }
             kind::RELEASED => {
                 let released = header.read()?;
-                let (awaited,) = header.read_optional().unwrap_or_default();
+                let _unused = header.read_optional::<(Position,)>();
                 let running = header.read_optional().unwrap_or_default();
                 let left_out = header.read_optional().unwrap_or_default();
-                Self::Released(Released { awaited, running, left_out, ..released })
+                Self::Released(Released { running, left_out, ..released })
             }
             kind::SNAPSHOT_SESSION..=kind::SNAPSHOT_PUSH
             | kind::SNAPSHOT_WITHDRAWN
@@ -309,7 +309,7 @@ fn read_handled(header: &mut Header<'_>, payload: Bytes, is_text: bool) -> Resul
     Ok(Op::HandledWith { session, key, outcome })
 }
 
-/// Decodes a published message. Earlier versions send neither its time nor its age.
+/// Decodes a published message. Old stores have neither its time nor its age.
 fn read_published(header: &mut Header<'_>, payload: Bytes, is_text: bool) -> Result<Op, WireError> {
     let (topic, to, cause) = header.read()?;
     let (mut message, time) = read_message_and_array(header, payload, is_text)?;
@@ -352,7 +352,6 @@ fn read_part(
         }
         kind::SNAPSHOT_LOST => {
             let (topic, before) = header.read()?;
-            // Each newer kind of part appends an array, so earlier versions decode an empty `Lost` part.
             let Some(keys) = header.read_optional() else {
                 return Ok(SnapshotPart::Lost { topic, before });
             };
@@ -473,7 +472,7 @@ fn read_pushed(
     Ok((message, PushFacts::from_bits(bits)))
 }
 
-/// Reads the kinds and checksums of an open push's `effects`. Earlier versions write none.
+/// Reads the kinds and checksums of an open push's `effects`. Old stores have none.
 fn read_events(header: &mut Header<'_>, effects: &BTreeMap<u32, MessageId>) -> EarlierEvents {
     let mut events = EarlierEvents::default();
     for (index, kind, checksum) in header.read_optional::<Vec<_>>().unwrap_or_default() {

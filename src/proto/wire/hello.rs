@@ -76,13 +76,15 @@ pub struct Hello {
     pub have: Position,
     /// The proof of the sender's identity.
     pub proof: Proof,
-    /// Which additions to the protocol the sender knows: 0 up to version 0.2.0, and 1 since. The frame has it in an array
-    /// of its own.
+    /// Which additions to the protocol the sender knows. The frame has it in an array of its own.
     #[serde(skip)]
     pub revision: u16,
 }
 
 impl Hello {
+    /// The revision of this version, and of 0.2.2. A peer with a lower one is refused.
+    const REVISION: u16 = 2;
+
     /// Creates the first frame that `node` sends on a link. `have` says which operations it has, and `proof` proves its
     /// identity on this connection.
     pub fn new(
@@ -93,7 +95,7 @@ impl Hello {
         proof: Proof,
     ) -> Self {
         let cluster = cluster.to_owned();
-        let revision = super::revision::OURS;
+        let revision = Self::REVISION;
         Self { protocol: ProtocolRange::OURS, cluster, node, addr, have, proof, revision }
     }
 
@@ -119,6 +121,9 @@ impl Hello {
         if theirs.node == self.node {
             return Err(Refusal::Oneself);
         }
+        if theirs.revision < Self::REVISION {
+            return Err(Refusal::Outdated);
+        }
         self.protocol.agree(theirs.protocol)
     }
 }
@@ -142,6 +147,9 @@ pub enum Refusal {
     /// The peer is this node itself: it dialed its own address.
     #[error("the peer is this node itself: it dialed its own address")]
     Oneself,
+    /// The peer is older than 0.2.2. Upgrading it helps.
+    #[error("{}", Self::OUTDATED)]
+    Outdated,
     /// The nodes have no protocol version in common. Upgrading the older node helps.
     #[error("the peer speaks versions {}-{} of the protocol, this node {}-{}",
         theirs.min, theirs.max, ours.min, ours.max)]
@@ -156,10 +164,14 @@ pub enum Refusal {
 debug_as_sentence!(Refusal);
 
 impl Refusal {
+    /// Says why a peer that is older than 0.2.2 is refused, and what to do.
+    pub(crate) const OUTDATED: &str = "a node of the cluster is older than exosphere 0.2.2: upgrade all \
+        nodes to 0.2.2 first, or stop them all and start this version on their stores";
+
     /// Returns the code with which the connection must be closed.
     pub fn code(&self) -> u32 {
         match self {
-            Self::Version { .. } => 0x20,
+            Self::Outdated | Self::Version { .. } => 0x20,
             Self::Cluster { .. } => 0x21,
             Self::Identity { .. } => 0x22,
             Self::Oneself => 0x23,
@@ -255,6 +267,11 @@ mod tests {
             assert_eq!(claimed, Err(Refusal::Identity { claimed: other }));
         }
         assert_eq!(mine.meet(&hello("chat", me), Some(me)), Err(Refusal::Oneself));
+        for revision in [0, 1] {
+            let older = Hello { revision, ..hello("chat", other) };
+            assert_eq!(mine.meet(&older, proven), Err(Refusal::Outdated));
+        }
+        assert_eq!(mine.meet(&Hello { revision: 3, ..hello("chat", other) }, proven), Ok(1));
         let mut newer = hello("chat", other);
         newer.protocol = ProtocolRange::new(2, 9);
         assert!(matches!(mine.meet(&newer, proven), Err(Refusal::Version { .. })));

@@ -104,9 +104,6 @@ pub(in crate::proto) fn topic_in(record: &str) -> Option<&str> {
 }
 
 /// The version number of a map's record: the microseconds of its [`Time`], and then six bits for its kind.
-///
-/// The number is odd, so that nodes of 0.2.x keep a map's tombstones apart from those of cancelled timers. It is lower
-/// than their own number for the same time, so it does not advance the epochs of their jobs.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub(in crate::proto) struct WriteNumber(pub(in crate::proto) u64);
 

@@ -41,7 +41,7 @@ pub enum SnapshotPart {
         /// The last decision.
         closure: Closure,
     },
-    /// The message that a topic has dropped last of each origin. Earlier versions read it as `LastDropped`.
+    /// The message that a topic has dropped last of each origin.
     Dropped {
         /// The topic.
         topic: TopicName,
@@ -66,10 +66,10 @@ pub enum SnapshotPart {
         topic: TopicName,
         /// Each key, and the message that was published with it first.
         keys: Vec<(PushKey, MessageId)>,
-        /// The age of each key. Earlier versions send none.
+        /// The age of each key. Old stores have none.
         ages: Vec<Duration>,
     },
-    /// The message that a topic has dropped last.
+    /// The message that a topic has dropped last. Only old stores have this part.
     LastDropped {
         /// The topic.
         topic: TopicName,

@@ -32,11 +32,10 @@
 //! | node | `{"refused": KEY, "error": TEXT}` | the push is refused for good: do not send it again |
 //! | node | `{"answer": KEY, "at": MESSAGE ID}`, optional `"message"`, `"binary"`, `"error"` | what the handler has answered, or why it refused |
 //!
-//! `order` is the message's [`SortKey`]. Earlier versions send none. `"value": true` marks a value of a topic that
+//! `order` is the message's [`SortKey`]. `"value": true` marks a value of a topic that
 //! keeps its last one. The client skips it if it has had a value with a higher `order` since the topic's last gap.
 //!
-//! A fleeting message needs a unique KEY, because nodes of earlier versions treat it as a push. So it is
-//! posted alone, and the response is ignored.
+//! The KEY of a fleeting message is ignored. It is posted alone, and its client ignores the response.
 //!
 //! KEY is a [`PushKey`]. The acknowledgement of a counted key also acknowledges all pushes before it in its
 //! epoch. On each connection, after the hello, the client first sends the pushes that are not acknowledged,
@@ -79,8 +78,8 @@
 //! `bound` is true if only requests with the same cookie of a browser can resume the session.
 //!
 //! A client asks to see who is present with `X-Exosphere-Presence: 1`, or with a list of principals as JSON in ASCII,
-//! at most 100. Then only those of the list are shown and counted. Earlier versions take a list for `1`, and ignore one
-//! of more than 256 characters. PERSON is `{"principal": TEXT, "attributes": {NAME: any JSON}}`. Without a principal,
+//! at most 100. Then only those of the list are shown and counted.
+//! PERSON is `{"principal": TEXT, "attributes": {NAME: any JSON}}`. Without a principal,
 //! there is `guest` in its place: a text that is stable within a session. `people` is omitted if there are too many to
 //! list.
 //!
@@ -133,7 +132,7 @@ pub(crate) type Subscribed = BTreeMap<TopicName, bool>;
 pub(crate) enum FromClient {
     /// A message for the handler. `was` has the earlier sessions in which it was sent.
     Push { key: PushKey, message: Message, was: Vec<SessionId> },
-    /// A message for the handler that is not stored. Nodes of earlier versions take it for a push.
+    /// A message for the handler that is not stored.
     Fleeting { key: PushKey, message: Message },
     /// The client's application has consumed everything before the mark with this number.
     Confirm(u64),
@@ -155,7 +154,7 @@ pub(crate) enum FromNode {
         series: Option<String>,
         /// In how many milliseconds the client's credential expires, if it does.
         expires: Option<u64>,
-        /// The node's calendar in Unix milliseconds, for the deadlines of calls. Earlier versions do not say.
+        /// The node's calendar in Unix milliseconds, for the deadlines of calls.
         time: Option<u64>,
         /// True if the node answers questions, and accepts answers.
         answers: bool,
@@ -171,7 +170,7 @@ pub(crate) enum FromNode {
         recheck: Option<String>,
         /// The code and the reason with which a sign-out has ended the session that the client has asked for.
         ended: Option<(u16, String)>,
-        /// The session's channels, if it is resumed. Earlier versions do not say.
+        /// The session's channels, if it is resumed.
         subscribed: Option<Subscribed>,
         /// The nodes, if the client has asked for them.
         cluster: Option<ClusterView>,
@@ -191,7 +190,7 @@ pub(crate) enum FromNode {
         is_value: bool,
     },
     /// What the handler has answered to a question, if anything, or why it has refused it. `at` is the id of the message
-    /// that carries the answer. Earlier versions send none.
+    /// that carries the answer.
     Answer { to: PushKey, at: Option<MessageId>, said: Result<Option<Message>, Refusal> },
     /// A message that needs no confirmation.
     Fleeting { topic: TopicName, message: Message, sender: Option<Shown> },
@@ -216,7 +215,7 @@ pub(crate) struct ClusterView {
     pub(crate) size: usize,
     /// Where this client can reach some of them.
     pub(crate) urls: Vec<String>,
-    /// Names the cluster. Earlier versions send none.
+    /// Names the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) id: Option<String>,
 }

@@ -37,7 +37,7 @@ pub(crate) struct Plan {
     pub(crate) has_wrong_clocks: bool,
     pub(crate) has_pauses: bool,
     pub(crate) has_cuts: bool,
-    pub(crate) has_old_nodes: bool,
+    pub(crate) has_untimed_messages: bool,
     /// True if only one node has the exclusive subscription.
     pub(crate) has_one_worker: bool,
     /// True if a node is cut off for longer than `dead_kept`, while another has yet to write its first operation.
@@ -55,7 +55,7 @@ impl Plan {
             has_wrong_clocks: false,
             has_pauses: false,
             has_cuts: false,
-            has_old_nodes: false,
+            has_untimed_messages: false,
             has_one_worker: false,
             has_long_cut: false,
         }
@@ -73,7 +73,7 @@ impl Plan {
             has_wrong_clocks: dice.chance(400),
             has_pauses: dice.chance(400),
             has_cuts: dice.chance(400),
-            has_old_nodes: dice.chance(100),
+            has_untimed_messages: dice.chance(100),
             has_one_worker: dice.chance(500),
             has_long_cut: !is_long && dice.chance(200),
         }
@@ -87,7 +87,7 @@ pub(crate) struct Node {
     pub(crate) paused_until: Instant,
     pub(crate) cut_until: Instant,
     /// True if its messages have no times.
-    is_old: bool,
+    lacks_times: bool,
 }
 
 pub(crate) struct Nodes {
@@ -165,9 +165,9 @@ impl Nodes {
         core.set_history(rules, self.driver.now);
         core.set_latest(vec![pattern("/price")]);
         core.set_calendar(self.clock(), self.driver.now);
-        let is_old = self.plan.has_old_nodes && at == self.all.len() && at < 2;
+        let lacks_times = self.plan.has_untimed_messages && at == self.all.len() && at < 2;
         let (paused_until, cut_until) = (self.driver.now, self.driver.now);
-        let node = Node { id, store: Store::default(), paused_until, cut_until, is_old };
+        let node = Node { id, store: Store::default(), paused_until, cut_until, lacks_times };
         if at < self.all.len() {
             for other in 0..self.all.len() {
                 self.unlink(at, other);
@@ -248,7 +248,7 @@ impl Nodes {
         for lane in Lane::ALL.into_iter().filter(|_| self.dice.chance(850)) {
             let wire = Wire { from: self.all[from].id, to: self.all[to].id, lane };
             self.driver.transmit(wire, usize::MAX, |sent| {
-                if self.all[from].is_old {
+                if self.all[from].lacks_times {
                     remove_time(&mut sent.frame);
                 }
             });

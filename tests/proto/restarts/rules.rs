@@ -39,7 +39,7 @@ impl World {
         for (at, own) in answers.iter().enumerate() {
             self.check_history(own, &mut broken);
             // Messages without times have the order in which they arrived.
-            if *own != answers[0] && !self.plan.has_old_nodes {
+            if *own != answers[0] && !self.plan.has_untimed_messages {
                 let rule = if at == 3 { "newcomer" } else { "order" };
                 broken.insert(rule, format!("node {at} has {own:?}, and node 0 {:?}", answers[0]));
             }
@@ -83,7 +83,7 @@ impl World {
             self.published["/chat"].len() > self.plan.history / 2,
         );
         check("session", "/chat", &self.by_session, 0, false);
-        let is_calm = !self.plan.has_cuts && !self.plan.has_pauses && !self.plan.has_old_nodes;
+        let is_calm = !self.plan.has_cuts && !self.plan.has_pauses && !self.plan.has_untimed_messages;
         // A reader that dies may not have reported its last messages. Two nodes may deliver different twins.
         let distinct = self.by_token.numbers.iter().collect::<BTreeSet<_>>().len();
         if is_calm && self.by_token.numbers.len() > distinct * 3 / 2 + 4 {
@@ -112,7 +112,7 @@ impl World {
                 format!("of {} messages, these are left: {history:?}", published.len()),
             );
         }
-        if self.plan.has_old_nodes {
+        if self.plan.has_untimed_messages {
             return;
         }
         // Once a limit has removed the first of two twins, the history has the second.
@@ -142,8 +142,8 @@ impl World {
             let page =
                 core.history(&topic("/chat"), HistoryReader::Application, before.as_ref(), 7);
             history.extend(page.entries.iter().rev().map(|entry| number(entry)));
-            // A message of an old node is dated again on arrival, by a clock that may be wrong.
-            if self.plan.has_old_nodes && self.plan.has_wrong_clocks {
+            // A message without a time is dated again on arrival, by a clock that may be wrong.
+            if self.plan.has_untimed_messages && self.plan.has_wrong_clocks {
                 for entry in &page.entries {
                     let twin = dates.insert(number(entry), entry.keyed_at()).flatten();
                     if are_far_apart(twin, entry.keyed_at()) {

@@ -171,10 +171,7 @@ fn a_node_with_a_subscription_gets_every_message_at_once() {
     assert_eq!(woken(nodes.get(1)), [Some(3), Some(4)]);
     nodes.get(4).unsubscribe(key);
     nodes.pass(Duration::from_secs(2), Duration::from_millis(50));
-    assert_eq!(
-        nodes.get(1).peers.get(NodeId::from_bits(4)).unwrap().needs_all_messages,
-        Some(false)
-    );
+    assert!(nodes.get(1).peers.get(NodeId::from_bits(4)).unwrap().accepts_batches);
 }
 
 #[test]
@@ -187,7 +184,7 @@ fn a_node_whose_session_joins_a_topic_gets_the_batch_at_once() {
 }
 
 #[test]
-fn a_message_is_confirmed_at_once_only_if_somebody_waits_or_its_node_cannot_ask() {
+fn a_message_is_confirmed_at_once_only_if_somebody_waits() {
     let mut nodes = busy_cluster();
     let id = publish_to(&mut nodes, "/a");
     nodes.settle();
@@ -196,11 +193,6 @@ fn a_message_is_confirmed_at_once_only_if_somebody_waits_or_its_node_cannot_ask(
     assert_eq!(woken(nodes.get(1)), [Some(2), Some(3), Some(4)]);
     nodes.settle();
     assert_eq!(nodes.get(1).stored_on(id), 3);
-
-    nodes.get(2).peers.get_mut(id.origin).unwrap().needs_all_messages = None;
-    let id = publish_to(&mut nodes, "/a");
-    nodes.settle();
-    assert_eq!(nodes.get(1).stored_on(id), 1);
 }
 
 #[test]
@@ -326,7 +318,7 @@ fn a_client_confirms_promptly_exactly_while_a_receipt_waits() {
 }
 
 #[test]
-fn a_filling_topic_or_an_earlier_version_makes_even_a_lent_reader_confirm_promptly() {
+fn a_filling_topic_or_a_new_link_makes_even_a_lent_reader_confirm_promptly() {
     let fill = |nodes: &mut Nodes| (0..1_250).for_each(|_| nodes.publish(1));
     let link = |nodes: &mut Nodes| {
         let now = nodes.now;

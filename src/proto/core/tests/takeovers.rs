@@ -139,27 +139,3 @@ fn a_claim_that_succeeds_a_rival_does_not_end_a_newer_connection() {
     assert_eq!(nodes.get(3).attachment_of(session()), Some(key));
     assert_eq!(nodes.get(1).replica().owner(session()), Some(NodeId::from_bits(3)));
 }
-
-/// Goal: pushes keep their order if a client moves twice, and its second node's journal arrives as a snapshot.
-#[test]
-fn a_takeover_waits_for_the_owner_before_the_last_also_after_a_snapshot() {
-    let mut nodes = Nodes::new([1, 2, 3]);
-    nodes.attach(1);
-    let now = nodes.now;
-    let first = nodes.get(1).id();
-    let second = nodes.get(2).id();
-    nodes.attach(2);
-    let last = nodes.get(3);
-    last.attach(Some(session()), session(), "/a", &Holder::default(), now);
-    let epoch = last.replica().session(session()).unwrap().claim.epoch;
-    let applied = last.replica().applied();
-    let mut released = Released::new(session(), epoch, Some(applied.get(second)), Vec::new());
-    released.awaited.advance(first, applied.get(first).next());
-    let frame = Frame::decode(&Encoded::released(&released).to_bytes()).unwrap();
-    last.handle_frame(second, frame, now);
-    assert!(last.is_taking_over(session()));
-
-    nodes.cores.remove(&second);
-    nodes.publish(1);
-    assert!(!nodes.get(3).is_taking_over(session()));
-}

@@ -63,8 +63,7 @@ impl Peers {
         if let Some(topic) = op.topic().as_deref() {
             let mut readers = self.readers_of(topic, MAX_SCANNED_SESSIONS, replica);
             for (&node, peer) in &self.all {
-                if peer.linked && peer.needs_all_messages == Some(true) && !readers.contains(&node)
-                {
+                if peer.linked && !peer.accepts_batches && !readers.contains(&node) {
                     readers.push(node);
                 }
             }
@@ -175,11 +174,11 @@ impl Peers {
     }
 
     /// Schedules a confirmation to `origin` after this node has applied one of its operations. The confirmation is sent
-    /// at once if the operation is urgent (`may_wait` is false), or if the origin runs an earlier version. After an
-    /// urgent operation, the origin also gets this node's batched operations at once.
+    /// at once if the operation is urgent (`may_wait` is false). After an urgent
+    /// operation, the origin also gets this node's batched operations at once.
     pub(in crate::proto) fn schedule_confirmation(&mut self, origin: NodeId, may_wait: bool) {
         let Some(peer) = self.all.get_mut(&origin).filter(|peer| peer.linked) else { return };
-        if !may_wait || peer.needs_all_messages.is_none() {
+        if !may_wait {
             peer.confirmation_due = true;
             self.lanes_due.insert((Lane::Progress, Some(origin)));
         }
@@ -343,7 +342,7 @@ impl Peers {
     fn send_message(&mut self, node: NodeId, topic: &TopicName, now: Instant) {
         let peer = self.all.get_mut(&node).expect("the peer is linked");
         let has_timer = peer.coalescing.due().is_some();
-        if peer.needs_all_messages != Some(false) || !peer.coalescing.try_hold(topic, now) {
+        if !peer.accepts_batches || !peer.coalescing.try_hold(topic, now) {
             self.wake(Lane::Journal, Some(node));
         } else if !has_timer {
             self.wake(Lane::Progress, Some(node));

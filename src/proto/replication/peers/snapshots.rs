@@ -76,9 +76,8 @@ impl Peers {
         }
         // Sessions and reports still refer to the operations of forgotten origins.
         let lacks_origins = replica.has_retired();
-        // No journal has the ages of scheduled messages. Earlier versions need those of histories, too.
-        let lacks_ages = (has_schedules || replica.topics().has_history_only_topics())
-            && peer_state.have.iter().all(|(origin, _)| origin == peer);
+        // No journal has the ages of scheduled messages.
+        let lacks_ages = has_schedules && peer_state.have.iter().all(|(origin, _)| origin == peer);
         // Only their own node reports how far clients have read. The peer does not reach that node, which may be dead.
         let lacks_reports = origin != self.own && replica.owners().any(|owner| owner == origin);
         lacks_origins || lacks_ages || lacks_reports

@@ -232,21 +232,6 @@ fn a_live_peer_that_nobody_can_reach_holds_pushes_up_for_four_seconds() {
     assert_eq!(nodes.push(2, attachment, 1), Push::Accepted);
 }
 
-#[test]
-fn a_peer_of_an_earlier_version_answers_by_storing_the_claim() {
-    let mut nodes = Nodes::new([1, 2, 3]);
-    nodes.attach(1);
-    nodes.get(2).peers.get_mut(NodeId::from_bits(3)).unwrap().answers_queries = false;
-    nodes.arrive(2);
-    nodes.cores.remove(&NodeId::from_bits(1));
-    let now = nodes.now;
-    nodes.get(2).handle_dead(NodeId::from_bits(1), now);
-    nodes.pass_with(Duration::from_secs(1), |_, _, lane| lane == Lane::Progress);
-    assert!(nodes.get(2).is_taking_over(session()));
-    nodes.pass_with(Duration::from_secs(1), |_, _, lane| lane != Lane::Control);
-    assert!(!nodes.get(2).is_taking_over(session()));
-}
-
 /// Goal: a node does not get the right to run pushes from a third node, after it has promised them to a higher claim.
 #[test]
 fn a_node_that_has_answered_a_higher_claim_takes_no_handover() {

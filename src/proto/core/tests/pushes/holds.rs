@@ -45,7 +45,6 @@ impl Nodes {
                     live_addrs: live_addrs.clone(),
                     is_admitted: true,
                     is_link_overdue: false,
-                    earlier_peers: Vec::new(),
                     forget_lost_after: None,
                 };
                 core.check_members(&facts, self.now);

@@ -111,21 +111,6 @@ fn a_client_that_confirms_nothing_gets_each_outcome_or_a_gap() {
 }
 
 #[test]
-fn outcomes_become_messages_for_a_peer_of_an_earlier_version() {
-    let mut nodes = Nodes::new([1]);
-    let attachment = nodes.attach(1);
-    nodes.call(1, attachment, 1, "before");
-
-    nodes.get(1).handle_peer_revision(NodeId::from_bits(2), 1);
-    nodes.start(2);
-    nodes.pass(SECOND / 2, SECOND / 10);
-    nodes.call(1, attachment, 2, "after");
-
-    assert_eq!((nodes.private_messages(2), nodes.kept_outcomes(1)), (2, 0));
-    assert_eq!(nodes.texts(1, attachment, 9), ["before", "after"]);
-}
-
-#[test]
 fn a_snapshot_has_the_unconfirmed_outcomes() {
     let mut limits = CoreLimits::default();
     limits.tail.ops = 1.try_into().unwrap();
