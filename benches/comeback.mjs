@@ -1,9 +1,10 @@
 // Compares what a crowd costs the surviving node when it comes back after a kill, for two versions of the script.
 //
 //   cargo build -p exosphere-external-tests --bin channel-site
-//   node benches/comeback.mjs PROGRAM [--old tests/released/script/3fd43d68] [--clients 5000] [--rounds 2]
+//   node benches/comeback.mjs PROGRAM [--old FOLDER] [--clients 5000] [--rounds 2]
 //
 // It needs Linux, and the npm packages of `tests/clients`. The scripts take turns, each time with two new nodes. The ratios are new by old.
+// By default, the old script is that of the last release.
 
 import { fork } from "node:child_process";
 import { once } from "node:events";
@@ -12,6 +13,7 @@ import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { readArguments, run, sleep, TIMEOUT, until, WebSocket } from "../tests/clients/support/clients.mjs";
 import { startNode } from "../tests/clients/support/processes.mjs";
+import { checkOutScript, CURRENT_SCRIPT } from "../tests/clients/support/released-script.mjs";
 
 const { alone, named } = readArguments("benches/comeback.mjs PROGRAM [--old FOLDER] [--clients 5000] [--rounds 2]", 1);
 const clientCount = Number(named.clients ?? 5000);
@@ -25,7 +27,7 @@ await run(10 * rounds * TIMEOUT, () => (named.script === undefined ? compare() :
 
 /** @returns {Promise<object>} Runs each measurement in a process of its own, because a script makes itself a global. */
 async function compare() {
-  const scripts = [named.old ?? "tests/released/script/3fd43d68", "src/server/script"].map((folder) => ({ folder, costs: [] }));
+  const scripts = [named.old ?? checkOutScript(), CURRENT_SCRIPT].map((folder) => ({ folder, costs: [] }));
   for (let round = 0; round < rounds; round += 1) {
     for (const { folder, costs } of round % 2 === 0 ? scripts : scripts.toReversed()) {
       const child = fork(fileURLToPath(import.meta.url), [alone[0], "--script", folder, "--clients", String(clientCount)]);

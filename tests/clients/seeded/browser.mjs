@@ -1,14 +1,16 @@
 // A browser in virtual time. Each page load runs the real script, and React, with globals of its own.
 
+import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { bundle } from "../support/processes.mjs";
 import { items, Storage } from "./storage.mjs";
 
+const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const GLOBALS = ["globalThis", "window", "document", "location", "navigator", "console", "setTimeout", "clearTimeout", "setInterval", "clearInterval", "setImmediate", "MessageChannel", "BroadcastChannel", "performance", "Date", "Math", "crypto", "WebSocket", "fetch", "localStorage", "sessionStorage", "indexedDB", "IDBKeyRange", "reportError", "process"];
 
 /** Compiles the script in a folder. Returns a function that runs it with a page's globals, with or without React. */
 export async function compile(folder) {
-  const at = (name) => fileURLToPath(new URL(`../../../${folder}/${name}`, import.meta.url));
+  const at = (name) => resolve(ROOT, folder, name);
   const alias = { exosphere: at("exosphere.mjs"), "exosphere/react": at("react.mjs"), react: "react-19", "react-dom": "react-dom-19" };
   const load = async (code) => {
     const text = await bundle(code, { alias, format: "iife", globalName: "loaded", define: { "process.env.NODE_ENV": '"development"' } });
@@ -35,13 +37,6 @@ export class Browser {
   constructor(world) {
     this.#world = world;
     this.storage = new Storage(world.clock);
-  }
-
-  /** Sets the script of later pages. Returns the one before. */
-  useScript(script) {
-    const before = this.#world.script;
-    this.#world.script = script;
-    return before;
   }
 
   /** Returns a new tab: what outlasts a reload. */

@@ -6,28 +6,28 @@ import assert from "node:assert/strict";
 import { Answering } from "../../../src/server/script/parts/answering.js";
 import { readArguments, run } from "../support/clients.mjs";
 import { BOARD, reduce } from "./board.mjs";
-import { Browser, compile } from "./browser.mjs";
+import { compile } from "./browser.mjs";
 import { CALL_CASES } from "./call-cases.mjs";
-import { Clock, Dice } from "./clock.mjs";
-import { Cluster } from "./cluster.mjs";
 import { DISPLAY_CASES } from "./display-cases.mjs";
 import { FINDING_A_NODE } from "./finding-cases.mjs";
 import { HOOK_CASES } from "./hook-cases.mjs";
-import { Line } from "./line.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
 import { LISTENER_CASES } from "./listener-cases.mjs";
 import { MAP_CASES } from "./map-cases.mjs";
+import { SAVED_PAGE_CASES } from "./saved-page-cases.mjs";
 import { SAVING } from "./saving-cases.mjs";
 import { SENDING_CASES } from "./sending-cases.mjs";
 import { STALL_CASES } from "./stall-cases.mjs";
 import { STATE_CASES } from "./state-cases.mjs";
 import { TOKEN_CASES, TOKENS_ON_EACH_TRANSPORT } from "./token-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
+import { newWorld } from "./world.mjs";
 
 const { named } = readArguments("seeded/cases.mjs [--only WORDS] [--script FOLDER]", 0);
 
 const CASES = {
   ...SAVING,
+  ...SAVED_PAGE_CASES,
   ...HOOK_CASES,
   ...LIST_CASES,
   ...STATE_CASES,
@@ -522,47 +522,10 @@ for (const [name, check] of Object.entries(BY_TRANSPORT)) {
 
 await run(300_000, async () => {
   const script = await compile(named.script ?? "src/server/script");
-  const released = await compile("tests/released/script/3fd43d68");
   const failed = [];
   for (const [name, check] of Object.entries(CASES).filter(([name]) => name.includes(named.only ?? ""))) {
-    await check({ ...newWorld(script), released }).catch((error) => (failed.push(name), console.error(`${name}: ${error.stack}`)));
+    await check(newWorld(script)).catch((error) => (failed.push(name), console.error(`${name}: ${error.stack}`)));
   }
   assert.deepEqual(failed, []);
   return { cases: Object.keys(CASES).length };
 });
-
-function newWorld(script) {
-  const [clock, dice] = [new Clock(), new Dice(1)];
-  const cluster = new Cluster(clock, dice);
-  const line = new Line(clock, cluster);
-  const browser = Object.assign(new Browser({ clock, dice, line, script }), { cookie: "ana" });
-  const load = (tab, hasReact) => {
-    const attempts = [];
-    const probes = [];
-    const hellos = [];
-    const onFrames = (text) => text.includes('{"hello"') && hellos.push(clock.now);
-    const onAttempt = (transport, query) => (query.get("X-Exosphere-Postman") === "probe" ? probes : attempts).push(transport);
-    return { ...browser.load(tab, { onAttempt, onStatus() {}, onFrames, onConsole() {} }, hasReact), tab, attempts, probes, hellos };
-  };
-  const open = async (options = {}, tab = browser.openTab()) => {
-    const page = { ...load(tab, false), heard: [], errors: [], users: [] };
-    const callbacks = { onMessage: (text) => void page.heard.push(text), onError: ({ message }) => page.errors.push(message), onUser: (user) => page.users.push(user) };
-    const client = page.loaded.connect(options.path ?? "/live", { ...callbacks, ...options });
-    await clock.pass(1000);
-    return { ...page, client };
-  };
-  /** Mounts a component that calls `use`. */
-  const mount = (use, optionsOf = (_props) => ({})) => {
-    const page = load(browser.openTab(), true);
-    const { React, createRoot, flushSync, ExosphereProvider } = page.loaded;
-    const [root, h] = [createRoot(page.element), React.createElement];
-    const Part = (props) => (use(page.loaded, props), null);
-    const render = (props) => {
-      const part = h(React.Activity, { mode: props.isHidden ? "hidden" : "visible" }, h(Part, props));
-      flushSync(() => root.render(h(ExosphereProvider, { url: "/live", options: optionsOf(props) }, part)));
-      return clock.pass(1000);
-    };
-    return { ...page, render };
-  };
-  return { clock, cluster, line, browser, load, open, mount, handled: () => cluster.handled.map(({ user, text }) => `${user}: ${text}`) };
-}

@@ -174,6 +174,16 @@ export class Cluster {
     for (const session of this.#sessions.values()) this.#close(session);
   }
 
+  /** @type {(id: string, user: string, channels: string[]) => void} Adds a session whose client has gone. */
+  addSession(id, user, channels) {
+    const session = this.#newSession(id, user);
+    for (const topic of channels) {
+      session.topics.add(topic);
+      session.channels.add(topic);
+    }
+    this.#sessions.set(id, session);
+  }
+
   isRead(topic) {
     return [...this.#sessions.values()].some(({ topics }) => topics.has(topic));
   }
@@ -349,10 +359,15 @@ export class Cluster {
     return session?.user === user && (session.browser ?? cookie) === cookie ? session : undefined;
   }
 
+  /** @type {(id: string, user: string, browser?: string) => any} */
+  #newSession(id, user, browser = undefined) {
+    return { id, user, browser, topics: new Set(["/live"]), channels: new Set(), frames: [], keys: new Set(), queues: new Queues(this.#clock), running: 0, link: null };
+  }
+
   #attach(request, wire, more) {
     const { user, left } = this.#identify(request);
     const known = this.#find(request, user);
-    const session = known ?? { id: `s${++this.#count}`, user, browser: this.bindsSessions ? request.cookie : undefined, topics: new Set(["/live"]), channels: new Set(), frames: [], keys: new Set(), queues: new Queues(this.#clock), running: 0, link: null };
+    const session = known ?? this.#newSession(`s${++this.#count}`, user, this.bindsSessions ? request.cookie : undefined);
     this.#sessions.set(session.id, session);
     this.hasHadSessions = true;
     this.#detach(session, 4409, "a newer connection of this session has taken over");

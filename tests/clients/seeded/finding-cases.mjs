@@ -51,20 +51,16 @@ export const FINDING_A_NODE = {
     }
   },
 
-  async "a client whose attempts are answered or refused at once asks no more often than a released one"({ open, clock, cluster, line, browser, released }) {
+  async "a client whose attempts are answered or refused at once sends no probe, and few requests"({ open, clock, cluster, line }) {
     cluster.setNodes(urls(["site", "site:2", "site:3"]));
-    const countRequests = async () => {
-      line.hosts = {};
-      const { attempts, probes, client, unload } = await open();
-      for (const fault of [null, "down"]) await (clock.pass(5000).then(() => line.setHost("site", fault)));
+    const { attempts, probes, client } = await open();
+    for (const fault of [null, "down"]) {
       await clock.pass(5000);
-      assert.equal(client.state, "connected");
-      unload();
-      return attempts.length + probes.length;
-    };
-    const now = await countRequests();
-    browser.useScript(released);
-    assert.equal(now, await countRequests());
+      line.setHost("site", fault);
+    }
+    await clock.pass(5000);
+    const requests = { websocket: 5, sse: 4, "long-polling": 7 }[client.transport];
+    assert.deepEqual([client.state, attempts.length, probes], ["connected", requests, []]);
   },
 
   async "a drain to a URL that is silent or not wanted costs little"({ open, clock, cluster, line }) {

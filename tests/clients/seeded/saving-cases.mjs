@@ -215,22 +215,6 @@ export const SAVING = {
     assert.deepEqual([handled(), page.errors], [["ana: before", "ana: after"], []]);
   },
 
-  async "what the pages of a released script have saved is sent"({ open, clock, line, browser, cluster, released }) {
-    const current = browser.useScript(released);
-    const pages = [await open(SAVED), await open(SAVED)];
-    const lists = pages.map(({ client }) => client.follow(BOARD, reduce));
-    await clock.pass(1000);
-    line.set("dead");
-    pages.forEach(({ client }, at) => (client.push(`push ${at}`), lists[at].change(`change ${at}`)));
-    await clock.pass(1000);
-    for (const page of pages) page.unload();
-    line.set(null);
-    browser.useScript(current);
-    const { client } = await open(SAVED);
-    assert.deepEqual(cluster.runs.map(({ text }) => text), ["push 0", "change 0", "push 1", "change 1"]);
-    assert.equal(client.session, pages[0].client.session);
-  },
-
   async "a sender gets its own line after its only node has restarted"({ open, clock, cluster, line }) {
     cluster.unkept.add("/project/unkept");
     const got = [];

@@ -21,6 +21,17 @@ export class Storage {
     return JSON.stringify([this.#local, [...this.#records.values()]]);
   }
 
+  /** All that is stored, as `restore` takes it. */
+  get contents() {
+    return { localStorage: { ...this.#local }, indexedDB: [...this.#records.values()] };
+  }
+
+  /** @param {Storage["contents"]} contents */
+  restore({ localStorage, indexedDB }) {
+    Object.assign(this.#local, localStorage);
+    for (const record of indexedDB) this.#records.set(String(record.key), record);
+  }
+
   /** Closes each connection to IndexedDB, as a phone does in the background. */
   closeDatabase() {
     this.#connections.clear();

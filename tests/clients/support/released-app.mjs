@@ -1,9 +1,7 @@
-// Nodes of `tests/released/f73b5736/app.rs`, and the scripts that call them.
+// Nodes of `tests/released/app.rs`.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
-import WebSocket from "ws";
 import { TIMEOUT, within } from "./clients.mjs";
 import { eventually, reservedPort, start } from "./processes.mjs";
 
@@ -33,15 +31,4 @@ export async function formCluster(nodes) {
     await eventually(`${url} knows all nodes`, async () => (await (await fetch(`${url}/members`)).json()) === nodes.length);
     await eventually(`${url} is ready`, async () => (await fetch(`${url}/healthz`)).ok);
   }
-}
-
-export function loadReleasedScript(commit) {
-  return loadScript(readFileSync(new URL(`../../released/script/${commit}/exosphere.js`, import.meta.url), "utf8"));
-}
-
-/** Runs a classic script, and returns its exports. */
-export function loadScript(source) {
-  const scope = Object.assign(/** @type {any} */ (globalThis), { WebSocket, exosphere: undefined });
-  (0, eval)(source);
-  return scope.exosphere;
 }

@@ -1,17 +1,18 @@
-// A released script calls the handlers of today's `App` on two nodes, and hears its events.
+// The script of 0.2.2 calls the handlers of today's `App` on two nodes, and hears its events.
 //
-//   node drivers/script/released-calls.mjs PROGRAM COMMIT
+//   node drivers/script/released-calls.mjs PROGRAM
 
 import assert from "node:assert/strict";
 import { run, TIMEOUT, until } from "../../support/clients.mjs";
-import { formCluster, loadReleasedScript, startApp, TRANSPORTS } from "../../support/released-app.mjs";
+import { formCluster, startApp, TRANSPORTS } from "../../support/released-app.mjs";
+import { checkOutScript, loadScript } from "../../support/released-script.mjs";
 
-const [program, commit] = process.argv.slice(2);
+const [program] = process.argv.slice(2);
 
 await run(300_000, async () => {
   const nodes = [await startApp(program, 0), await startApp(program, 1)];
   await formCluster(nodes);
-  const { connect } = loadReleasedScript(commit);
+  const { connect } = loadScript(checkOutScript());
   for (const transport of TRANSPORTS) {
     const options = { transports: [transport], onError: assert.ifError };
     const page = connect(`${nodes[0].url}/live?user=page`, options);
@@ -31,7 +32,7 @@ async function callsAndHears({ page, other, transport }) {
   const wanted = [1, 2, 3].map((number) => ({ by: "page", number }));
   assert.deepEqual(await Promise.all(wanted.map(({ number }) => writer.call("count", number))), wanted);
   await sees(() => counted, wanted);
-  assert.ok(writer.callFleeting("wave"));
+  assert.ok(writer.callEphemeral("wave"));
   await sees(() => waved, ["page"]);
 
   const late = other.subscribe(topic, { history: 2 });

@@ -1,23 +1,28 @@
-// A released script against two nodes of today, as in a page that stays open through an upgrade. Without COMMIT,
-// today's script must do the same.
+// The script of 0.2.2 against two nodes of today, as in a page that stays open through an upgrade. Then today's script
+// must do the same, as in that page after a reload.
 //
-//   node drivers/script/released-script.mjs PROGRAM [COMMIT]
+//   node drivers/script/released-script.mjs PROGRAM
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
-import WebSocket from "ws";
 import { proxy, run, TIMEOUT, until } from "../../support/clients.mjs";
 import { eventually, startNode } from "../../support/processes.mjs";
+import { checkOutScript, CURRENT_SCRIPT, loadScript } from "../../support/released-script.mjs";
 
 const TRANSPORTS = ["websocket", "sse", "long-polling"];
-const [program, commit] = process.argv.slice(2);
+const [program] = process.argv.slice(2);
 
 await run(300_000, async () => {
-  Object.assign(globalThis, { WebSocket });
+  for (const folder of [checkOutScript(), CURRENT_SCRIPT]) {
+    console.error(`the script in ${folder}`);
+    loadScript(folder);
+    await playAll();
+  }
+});
+
+/** Runs all stories with the script that was loaded last, on new nodes. */
+async function playAll() {
   const nodes = [await startNode(program), await startNode(program)];
   for (const node of nodes) await eventually("the nodes are linked", async () => (await node.get("/linked")) === "2 of 2");
-  const released = new URL(`../../../released/script/${commit}/exosphere.js`, import.meta.url);
-  (0, eval)(commit === undefined ? await nodes[0].get("/rt/exosphere.js") : readFileSync(released, "utf8"));
 
   // A person who leaves stays present for some seconds, so those stories run beside the others.
   const slow = TRANSPORTS.map((transport) => play(seesPresence, nodes, transport));
@@ -25,7 +30,8 @@ await run(300_000, async () => {
     for (const story of [usesItsOwnPath, readsHistory, readsItsInbox, isRefused, isRemoved, reconnects]) await play(story, nodes, transport);
   }
   await Promise.all(slow);
-});
+  for (const node of nodes) await node.kill();
+}
 
 /** Runs a story with a page behind a proxy on the first node, and another client on the second. */
 async function play(story, nodes, transport) {

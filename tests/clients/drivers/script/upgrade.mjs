@@ -1,19 +1,17 @@
-// Upgrades three nodes of an `App` one by one, while clients of the released script and of today's make calls.
+// Upgrades three nodes of an `App` one by one, while clients of the script of 0.2.2 and of today's make calls.
 // Each call must run once and get its answer. Each client must hear each event once, in the order of its caller.
 // The history must be whole on each node, also after a restart of all nodes. `tests/upgrade.sh` runs this.
 //
-//   node drivers/script/upgrade.mjs OLD_PROGRAM NEW_PROGRAM COMMIT
+//   node drivers/script/upgrade.mjs OLD_PROGRAM NEW_PROGRAM
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { fileURLToPath } from "node:url";
 import { run, sleep, TIMEOUT, until, within } from "../../support/clients.mjs";
 import { home } from "../../support/processes.mjs";
-import { formCluster, loadReleasedScript, loadScript, startApp, TRANSPORTS } from "../../support/released-app.mjs";
+import { formCluster, startApp, TRANSPORTS } from "../../support/released-app.mjs";
+import { checkOutScript, CURRENT_SCRIPT, loadScript } from "../../support/released-script.mjs";
 
-const JOIN = fileURLToPath(new URL("../../../../src/server/script/join.mjs", import.meta.url));
 const ROOM = "/room/upgrade";
 /** Each call has a twin in a second room, whose number is higher by this. */
 const TWIN = 1_000_000;
@@ -22,10 +20,10 @@ const CALL_INTERVAL_MS = 50;
 const MAX_OPEN_CALLS = 5;
 /** How many answers each caller must get before the next step. */
 const CALLS_PER_STEP = 15;
-const [oldProgram, newProgram, commit] = process.argv.slice(2);
+const [oldProgram, newProgram] = process.argv.slice(2);
 
 await run(300_000, async () => {
-  const scripts = { released: loadReleasedScript(commit), current: loadScript(execFileSync(process.execPath, [JOIN], { encoding: "utf8" })) };
+  const scripts = { released: loadScript(checkOutScript()), current: loadScript(CURRENT_SCRIPT) };
   const nodes = await startCluster(oldProgram);
   const callers = Object.entries(scripts).flatMap(([version, script]) =>
     // Each node begins with one client of each script.

@@ -1,5 +1,0 @@
-// What server components import. The directive is not in `react.mjs`, because bundlers without them warn about it.
-
-"use client";
-
-export { ExosphereProvider, useChannel, useClient, useConnection, usePresence, useSharedState } from "./react.mjs";
