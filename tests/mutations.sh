@@ -404,7 +404,7 @@ script order 'a push overtakes one that waits for its channel' outbox/window.js 
 script apart 'a backlog goes to the node' outbox/window.js \
   's/load\.calls > 0 &&/false &&/'
 script deadline 'a call is not withdrawn' outbox/questions.js \
-  's/!isWithdrawable \|\| !this/true || !this/'
+  's/!isWithdrawable \|\| this/true || this/'
 script state 'a change is applied across a hole' state/copy.js \
   's/this\.#ahead\.set\(version, /this.#ahead.set(this.version + 1, /'
 script state 'an older page joins at another version' state/copy.js \

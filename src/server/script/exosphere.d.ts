@@ -337,9 +337,9 @@ export interface Info {
   cause?: string;
   /**
    * The message's place in its topic's history. Messages from different nodes can arrive in different orders. Sorted by
-   * this text with `<`, all clients have that of the history. A node of an earlier version sends none.
+   * this text with `<`, all clients have that of the history.
    */
-  order?: string;
+  order: string;
   /** True if a channel delivers the message as a part of its history. */
   history?: boolean;
 }
@@ -399,7 +399,7 @@ export type EventListeners<T = unknown> = { [Name in EventName<T>]?: EventListen
 
 /** A stored event. Its `name` tells the compiler the type of its `data`. A change of a shared state has a `version`. */
 export type StoredEvent<T = unknown> = {
-  [Name in EventName<T>]: { name: Name; data: EventsOf<T>[Name]; id: string; order?: string; version?: number };
+  [Name in EventName<T>]: { name: Name; data: EventsOf<T>[Name]; id: string; order: string; version?: number };
 }[EventName<T>];
 
 export interface Acknowledged {

@@ -156,7 +156,7 @@ export function useChannel(topic, options = {}) {
         onEvent: (/** @type {any} */ event, /** @type {any} */ info) => {
           const { id, order } = info;
           // A fleeting event has no id.
-          if (id !== undefined) reading.add("events", { ...event, id, ...(order && { order }) });
+          if (id !== undefined) reading.add("events", { ...event, id, order });
           return callListener(event, info);
         },
         onState: (/** @type {any} */ state, error = null) => {
@@ -476,7 +476,7 @@ function prepended(list, page) {
   return [...page.filter(({ id, order }) => !known.has(id) && !(order > list[0]?.order)), ...list];
 }
 
-/** @type {(list: any[], item: { order?: string, [field: string]: unknown }) => any[]} Returns the list with an item in its place. One without a sort key comes last. */
+/** @type {(list: any[], item: { order: string, [field: string]: unknown }) => any[]} Returns the list with an item in its place. */
 function inserted(list, item) {
   let at = list.length;
   while (at > 0 && list[at - 1].order > item.order) at -= 1;

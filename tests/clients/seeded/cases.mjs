@@ -406,12 +406,11 @@ const CASES = {
   },
 
   async "each wait that hangs is reported, and the client goes on"(world) {
-    world.cluster.isReleased = true;
     let calls = 0;
     const page = await world.open({ parameters: () => (calls++ === 0 ? new Promise(() => {}) : {}) });
     await world.clock.pass(12_000);
     assert.deepEqual([page.client.state, page.errors], ["connected", ["the function `parameters` took longer than 10000 ms"]]);
-    world.cluster.guardMs = 40_000;
+    world.cluster.subscribeMs = 40_000;
     const channel = page.client.subscribe("/project/a", { onMessage: () => new Promise(() => {}) });
     await world.clock.pass(200_000);
     assert.deepEqual([channel.state, page.errors[1]], ["subscribed", "/project/a: no answer came within 30000 ms; trying again"]);

@@ -32,7 +32,7 @@ export class Cluster {
   /** True for a cut-off node that acknowledges pushes, and dies before it has handled them. */
   isDoomed = false;
   #answers = 0;
-  /** Whether the node knows partial confirmations. */
+  /** False if the node goes on sending a topic in which its client is behind, as it does beyond the limit of such topics. */
   pausesTopics = true;
   onConfirmed = (_frame) => {};
   /** Whether `hello` says that a cookie binds the session. */
@@ -45,6 +45,8 @@ export class Cluster {
   /** How long the guard takes, and whether it fails. */
   guardMs = 0;
   isGuardFailing = false;
+  /** How long an overloaded node takes to begin with a subscription. */
+  subscribeMs = 0;
   /** How long a handler takes. */
   handlerMs = 0;
   /** How long the handlers and the guards of single topics take, and a load. */
@@ -60,8 +62,6 @@ export class Cluster {
   overlaps = 0;
   /** The channels that the node lacks. */
   missing = new Set();
-  /** Whether the node has one queue for all channels, waits for all guards, and ignores deadlines and withdrawals. */
-  isReleased = false;
   /** The node's calendar when the clock begins. The page's differs. */
   epoch = 1_800_000_000_000;
   /** The topics that keep their last value. */
@@ -86,10 +86,8 @@ export class Cluster {
   /** How many attempts wait for the guard. */
   #waiting = 0;
 
-  /** With the id null, the nodes are of an earlier version. */
   constructor(clock, dice, id = "ours") {
-    this.id = id ?? undefined;
-    this.isReleased = id === null;
+    this.id = id;
     this.#clock = clock;
     this.#dice = dice;
     this.board = new Board(this, clock, dice);
@@ -252,7 +250,7 @@ export class Cluster {
     };
     if (this.#isForOthers(query)) return answer(421, "this node is of another cluster");
     if (query.get("X-Exosphere-Postman") === "probe") {
-      return this.id === undefined ? answer(501, "only version 1") : answer(200, JSON.stringify({ cluster: this.id, busy: this.#waiting > 0 && this.guardMs > 0 }));
+      return answer(200, JSON.stringify({ cluster: this.id, busy: this.#waiting > 0 && this.guardMs > 0 }));
     }
     const request = { query, cookie };
     const who = this.#identify(request);
@@ -293,7 +291,6 @@ export class Cluster {
     if (method === "POST") {
       if (session === undefined) return answer(410, "unknown session");
       if (transport === "close") return (this.#close(session), answer(200));
-      if (session.link === null && this.isReleased) return answer(503, "post again");
       session.request = request;
       const link = query.get("X-Exosphere-Series")?.startsWith(`${session.link?.series}.`) ? session.link : null;
       const frames = body.split("\n").filter(Boolean).map((line) => JSON.parse(line));
@@ -351,7 +348,7 @@ export class Cluster {
   }
 
   #isForOthers(query) {
-    return this.id !== undefined && (query.get("X-Exosphere-Cluster-Id") ?? this.id) !== this.id;
+    return (query.get("X-Exosphere-Cluster-Id") ?? this.id) !== this.id;
   }
 
   #find({ query, cookie }, user) {
@@ -377,7 +374,7 @@ export class Cluster {
     Object.assign(session, { link, request });
     const isSignedOut = this.#signedOut.has(`${user} ${request.query.get("X-Atmosphere-tracking-id")}`);
     const access = { recheck: session.recheck, ended: isSignedOut ? [4403, "signed out"] : undefined };
-    link.write({ hello: 1, ...access, time: this.isReleased ? undefined : this.#time, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, subscribed: known && this.id && Object.fromEntries([...session.channels].map((topic) => [topic, false])), user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
+    link.write({ hello: 1, ...access, time: this.#time, session: session.id, node: this.node, resumed: known !== undefined, expires: left, answers: true, channels: true, subscribed: known && Object.fromEntries([...session.channels].map((topic) => [topic, false])), user: user && `key of ${user}`, bound: session.browser !== undefined || undefined, cluster: seesNodes ? { ...this.#view, id: this.id } : undefined, ...more });
     const beat = () => link.isCurrent() && (link.beat(), this.#clock.after(HEARTBEAT_MS, beat));
     this.#clock.after(HEARTBEAT_MS, beat);
     if (left !== undefined) this.#clock.after(left, () => link.isCurrent() && this.#detach(session, 1001, "the credential has expired"));
@@ -448,7 +445,7 @@ export class Cluster {
       return [];
     }
     if (frame.fleeting) return this.#passOn(session, frame);
-    if (this.id !== undefined && frame.was?.split(" ").some((id) => this.#sessions.get(id)?.keys.has(frame.id))) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
+    if (frame.was?.split(" ").some((id) => this.#sessions.get(id)?.keys.has(frame.id))) return [{ ack: frame.id, level: "local", nodes: 1, had: true }];
     if (this.isDoomed) return [{ ack: frame.id, level: "local", nodes: 1 }];
     if (!session.keys.has(frame.id)) this.#accept(session, frame);
     if (this.isUnreplicated) return [];
@@ -467,7 +464,7 @@ export class Cluster {
   /** Requests about channels do not wait for handlers. */
   #accept(session, frame) {
     const envelope = frame.binary && Buffer.from(frame.binary, "base64").toString("utf8", MAGIC_BYTES);
-    const topic = this.isReleased ? undefined : /^t(.*)\n/.exec(envelope)?.[1];
+    const topic = /^t(.*)\n/.exec(envelope)?.[1];
     const queue = envelope?.startsWith("r") ? "requests" : (this.isApp && topic) || "pushes";
     const isRaw = topic === undefined || !frame.id.startsWith("ask:");
     session.queues.add(queue, isRaw, () => this.#handle(session, frame, envelope));
@@ -482,7 +479,7 @@ export class Cluster {
     const [, data, ...options] = JSON.parse(text);
     const until = options.at(-1)?.until;
     if (session.queues.withdrawn.has(id)) return false;
-    if (!this.isReleased && this.#time > until) {
+    if (this.#time > until) {
       this.#queue(session, { answer: id, error: "expired", code: "call_expired", data: { time: this.#time } });
       return false;
     }
@@ -495,11 +492,9 @@ export class Cluster {
     const answer = (said) => id.startsWith("ask:") && this.#queue(session, () => ({ answer: id, ...said() }));
     if (envelope?.startsWith("r")) {
       const { subscribe = [], unsubscribe = [], withdraw = [] } = JSON.parse(envelope.slice(1));
-      for (const key of this.isReleased ? [] : withdraw) session.queues.withdrawn.add(key);
+      for (const key of withdraw) session.queues.withdrawn.add(key);
       for (const name of unsubscribe) if (name !== "/live") this.#leave(session, topicOf(session, name));
-      const outcomes = [];
-      if (this.isReleased) for (const wanted of subscribe) outcomes.push(await this.#subscribe(session, wanted));
-      else outcomes.push(...(await Promise.all(subscribe.map((wanted) => this.#subscribe(session, wanted)))));
+      const outcomes = await Promise.all(subscribe.map((wanted) => this.#subscribe(session, wanted)));
       // Messages may overtake the answer.
       await this.#clock.sleep(this.#dice.pick([0, 0, 50]));
       return answer(() => ({ message: JSON.stringify(outcomes.map((outcome) => outcome())) }));
@@ -561,8 +556,8 @@ export class Cluster {
   async #subscribe(session, { topic: name, history, before, position, seen = [] }) {
     const guardMs = this.failing.get(name) ?? this.slowGuards.get(name) ?? this.guardMs;
     const { queues } = session;
-    if (this.isReleased) await this.#clock.sleep(guardMs);
-    else if (!(await queues.awaitGuard(name, guardMs))) {
+    if (this.subscribeMs > 0) await this.#clock.sleep(this.subscribeMs);
+    if (!(await queues.awaitGuard(name, guardMs))) {
       return queues.failures.get(name) ?? (() => ({ topic: name, again: true }));
     }
     queues.failures.delete(name);
@@ -590,7 +585,7 @@ export class Cluster {
       session.topics.add(topic);
       for (const frame of this.log(topic)) if (!isHad(frame)) this.#queue(session, { ...frame });
     }
-    const apart = (this.isApp && !this.isReleased && name !== "@me") || undefined;
+    const apart = (this.isApp && name !== "@me") || undefined;
     const outcome = { topic: name, position: `p${from}`, kept, apart, ...own, name: name === "@me" ? topic : undefined };
     if (!history) return () => outcome;
     return () => {

@@ -9,14 +9,12 @@ export const DISPLAY_CASES = {
     let shown;
     await mount(({ useChannel }) => (shown = useChannel(TOPIC, { keep: 4 }))).render({});
     const listsAfter = async (...orders) => {
-      for (const order of orders) cluster.publish(TOPIC, JSON.stringify(["said", order ?? "old"]), undefined, { order });
+      for (const order of orders) cluster.publish(TOPIC, JSON.stringify(["said", order]), undefined, { order });
       await clock.pass(1000);
-      return [shown.events.map(({ data }) => data).join(), shown.messages.map(({ order }) => order ?? "old").join()];
+      return [shown.events.map(({ data }) => data).join(), shown.messages.map(({ order }) => order).join()];
     };
     assert.deepEqual(await listsAfter("b", "e", "c"), ["b,c,e", "b,c,e"]);
     assert.deepEqual(await listsAfter("d", "a"), ["b,c,d,e", "b,c,d,e"]);
-    // A node of an earlier version sends no key.
-    assert.deepEqual(await listsAfter(undefined, "f"), ["d,e,old,f", "d,e,old,f"]);
   },
 
   async "listeners and older pages get the sort key"({ open, clock, cluster }) {

@@ -84,34 +84,19 @@ export const FINDING_A_NODE = {
     assert.equal(client.state, "connected");
   },
 
-  async "a guest joins no other cluster, not even one of an earlier version"({ open, clock, cluster, line, browser }) {
+  async "a guest joins no other cluster"({ open, clock, cluster, line, browser }) {
     browser.cookie = undefined;
     cluster.admitsGuests = true;
     cluster.setNodes(urls(["site:2"]));
-    for (const id of ["another", null]) {
-      line.hosts = {};
-      line.stranger = Object.assign(new Cluster(clock, new Dice(2), id), { admitsGuests: true });
-      const { client, heard, unload } = await open();
-      line.setHost("site:2", "stranger");
-      line.setHost("site", "down");
-      client.push("ours");
-      await clock.pass(200_000);
-      line.setHost("site", null);
-      await clock.pass(5000);
-      assert.deepEqual([id, line.stranger.handled, heard], [id, [], ["ours"]]);
-      unload();
-    }
-  },
-
-  async "nodes of an earlier version are found too"({ open, clock, cluster, line }) {
-    cluster.id = undefined;
-    cluster.setNodes(urls(hosts(3)));
-    const { client } = await open();
-    line.set("down");
+    line.stranger = Object.assign(new Cluster(clock, new Dice(2), "another"), { admitsGuests: true });
+    const { client, heard } = await open();
+    line.setHost("site:2", "stranger");
+    line.setHost("site", "down");
+    client.push("ours");
     await clock.pass(200_000);
-    Object.assign(line, { fault: null, hosts: { site: "dead", "site:1": "dead", "site:2": "down" } });
+    line.setHost("site", null);
     await clock.pass(5000);
-    assert.equal(client.state, "connected");
+    assert.deepEqual([line.stranger.handled, heard], [[], ["ours"]]);
   },
 
   async "a user with a token gets a new session on another host at once"({ open, clock, cluster, line }) {

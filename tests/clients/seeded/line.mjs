@@ -28,7 +28,7 @@ export function hasToken(text) {
 }
 
 export class Line {
-  /** @type {"read" | "only in headers" | "overlooked"} What the nodes make of tokens. */
+  /** @type {"read" | "overlooked"} What the nodes make of tokens. */
   tokens = "read";
   /** One of `FAULTS`, or null. */
   fault = null;
@@ -181,11 +181,10 @@ export class Line {
         const cookie = pipe.hasCookies ? page.cookie() : undefined;
         const refuse = () => pipe.down(() => this.#end(1006, ""));
         if (["down", "no upgrades", ...Object.keys(ANSWERS)].includes(pipe.fault)) refuse();
-        else if (line.tokens !== "read" && query.get("X-Exosphere-Postman") === "1.bearer") refuse();
         else if (line.fault !== "silent upgrades") {
           if (line.fault === "short sockets") clock.after(200, () => pipe.cut(false, clock.now % 2 < 1 ? 1006 : 1000));
           pipe.up(() => {
-            const signedIn = line.#signIn(query, line.tokens === "read" ? this.#token : undefined);
+            const signedIn = line.#signIn(query, this.#token);
             this.#node = pipe.cluster.upgrade(signedIn, cookie, {
               open: () => pipe.down(() => ((this.readyState = 1), delete failures[host], this.#ping(), this.onopen?.())),
               frame: (data) => pipe.down(() => (page.onFrames(data, host), this.onmessage?.({ data })), data.length),

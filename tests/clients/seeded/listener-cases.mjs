@@ -89,7 +89,7 @@ export const LISTENER_CASES = {
     }
   },
 
-  async "a node that cannot pause a topic fills only that channel, which later gets the rest"(world) {
+  async "a node that does not pause a topic fills only that channel, which later gets the rest"(world) {
     world.cluster.pausesTopics = false;
     const page = await openRooms(world, (text) => text === "wait" && world.clock.sleep(30_000));
     await page.emit(SLOW, "wait", ...upTo(20).map((number) => String(number).padEnd(1_000_000)));

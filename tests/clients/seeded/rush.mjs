@@ -36,7 +36,7 @@ export class Rush {
   constructor(seed, script) {
     const { clock } = this;
     const dice = (this.dice = new Dice(seed));
-    this.cluster = Object.assign(new Cluster(clock, dice), { isApp: true, isReleased: seed % 5 === 4 });
+    this.cluster = Object.assign(new Cluster(clock, dice), { isApp: true });
     this.line = new Line(clock, this.cluster);
     this.browser = Object.assign(new Browser({ clock, dice, line: this.line, script }), { cookie: "ana" });
     this.tab = this.browser.openTab();
@@ -75,7 +75,7 @@ export class Rush {
     cluster.slowHandlers.clear();
     await clock.pass(120_000);
     this.#checkRuns();
-    if (!cluster.isReleased) this.#checkTimes();
+    this.#checkTimes();
   }
 
   /** @type {(rule: string, how: string) => void} */
@@ -90,7 +90,7 @@ export class Rush {
     const watcher = { onAttempt: ignore, onStatus: ignore, onFrames: ignore, onConsole: ignore };
     const { loaded, unload } = this.browser.load(this.tab, watcher, false);
     const onError = (error, text) => {
-      if (text === undefined) return this.cluster.isReleased || this.broken("recovery", error.stack);
+      if (text === undefined) return this.broken("recovery", error.stack);
       return Object.assign(this.#calls[JSON.parse(text)[1]] ?? {}, { error, settledAt: this.clock.now });
     };
     const client = loaded.connect("/live", { persist: "page", transports: [this.transport], onError });

@@ -122,15 +122,6 @@ export const SENDING_CASES = {
     assert.equal(calls[32].answer, null);
   },
 
-  async "on a released node, a call waits behind those of other channels without a timeout"(world) {
-    world.cluster.isReleased = true;
-    const { slow, quick } = await openRooms(world);
-    for (const _ of numbers(10)) slow.call("ping", null, { timeout: 60_000 });
-    const behind = watch(world, quick.call("ping"));
-    await world.clock.pass(45_000);
-    assert.deepEqual([behind.answer, world.cluster.begun.filter(({ until }) => until)], [null, []]);
-  },
-
   async "a slow load leaves the browser some connections"(world) {
     const { client, attempts } = await openRooms(world);
     world.cluster.loadMs = 24_000;

@@ -78,17 +78,6 @@ export const STALL_CASES = {
     assert.equal(call.answer, null);
   },
 
-  async "on a released node, a guard that hangs delays a new subscription once at most"(world) {
-    world.cluster.isReleased = true;
-    const { subscribe } = await openRooms(world);
-    world.cluster.failing.set(SICK, 3000);
-    subscribe(SICK);
-    await world.clock.pass(3500);
-    const ready = watch(world, subscribe("/project/b").ready);
-    await world.clock.pass(10_000);
-    assert.ok(ready.ms < SOON_MS, `${ready.ms} ms`);
-  },
-
   async "a state whose guard keeps failing says so, and takes its change back"(world) {
     const { client } = await openRooms(world);
     const errors = [];

@@ -45,7 +45,6 @@ export class Story {
     Object.assign(this.setup, { hasBoard: knowsState && dice.chance(0.7), isApp: knowsState && seed % 3 === 2 });
     this.setup.hasTokenOption = knowsState && this.setup.hasTokens && seed % 5 < 3;
     this.cluster.isApp = this.setup.isApp;
-    this.cluster.isReleased = seed % 2 === 1;
     if (knowsState && dice.chance(0.5)) this.cluster.unkept.add(BOARD);
     this.cluster.setNodes(NODES.map((host) => `http://${host}`));
     this.line = new Line(this.clock, this.cluster);

@@ -136,16 +136,6 @@ export const TOKEN_CASES = {
     assert.equal(client.user, "key of ana");
   },
 
-  async "a released node gets the token by a header, and the page moves to a WebSocket after the upgrade"(world) {
-    world.line.tokens = "only in headers";
-    const { client, errors } = await world.open({ token: tokenOf({ user: "bob" }) });
-    await world.clock.pass(10_000);
-    assert.deepEqual([client.transport, client.user], ["sse", "key of bob"]);
-    world.line.tokens = "read";
-    await world.clock.pass(60_000);
-    assert.deepEqual([client.transport, errors], ["websocket", []]);
-  },
-
   async "a page whose token is overlooked does not become a guest, and keeps its session and its pushes"(world) {
     const { clock, cluster, line } = world;
     world.browser.cookie = undefined;

@@ -32,12 +32,12 @@ export class Untidy {
   constructor(seed, script) {
     const dice = (this.dice = new Dice(seed));
     this.transport = dice.pick(["websocket", "sse", "long-polling"]);
-    this.cluster = Object.assign(new Cluster(this.clock, dice), { isApp: true, pausesTopics: dice.chance(0.7) });
+    this.cluster = Object.assign(new Cluster(this.clock, dice), { isApp: true });
     this.cluster.onConfirmed = (frame) => this.#checkConfirmed(frame);
     this.line = new Line(this.clock, this.cluster);
     this.browser = Object.assign(new Browser({ clock: this.clock, dice, line: this.line, script }), { cookie: "ana" });
     this.tab = this.browser.openTab();
-    this.say(JSON.stringify({ transport: this.transport, pausesTopics: this.cluster.pausesTopics }));
+    this.say(JSON.stringify({ transport: this.transport }));
   }
 
   async live() {
@@ -129,7 +129,7 @@ export class Untidy {
     if (tidy.finished < cluster.log(TIDY).length) this.broken("apart", "the tidy channel waits");
     await clock.pass(6000);
     const isConfirmed = this.#lastTidy === cluster.log(TIDY).at(-1);
-    if (cluster.pausesTopics && !isConfirmed) this.broken("apart", "its confirmation waits");
+    if (!isConfirmed) this.broken("apart", "its confirmation waits");
   }
 
   #checkConfirmed(frame) {

@@ -175,7 +175,7 @@ export class Channel {
    * messages that its listener misses.
    * @param {Error} [why] The error for all these pushes, if the channel accepts none.
    */
-  flush(why = this.#channels.oldNodeError()) {
+  flush(why) {
     const outbox = this.#outbox;
     const { readonly } = this.#lastOutcome;
     const isIn = (/** @type {any} */ { subscription }, /** @type {string} */ phase) =>
@@ -232,7 +232,7 @@ export class Channel {
   handlePresence({ topic, count, people }) {
     const { watched } = this;
     const isWatched = (/** @type {any} */ { principal }) => watched?.includes(principal) ?? true;
-    // Nodes of earlier versions ignore the watch list. For a large topic they send only a total, which is of no use here.
+    // Until a new watch list reaches the node, frames are for the one before. A total of everybody is of no use then.
     if (this.isLeaving || (watched !== undefined && people === null)) return;
     const shown = people?.filter(isWatched) ?? null;
     const presence = (this.presence = { topic, count: watched === undefined ? count : shown.length, people: shown });

@@ -24,10 +24,8 @@ import { Listener } from "./listener.js";
 import { INTERNAL, refusal } from "./outbox.js";
 
 const MAGIC = [255, ...toUtf8("exosphere\0")];
-// The text by which a push in an envelope is recognized, and the prefix of the keys of a node's notices.
-export const ENVELOPE = '"binary":"/2V4b3NwaGVyZQ';
+// The prefix of the keys of a node's notices.
 export const NOTICE_PREFIX = "ask:0000000000000000.";
-export const NO_CHANNELS = "the node is of an earlier version, which has no channels";
 
 // The initial timeout of a request, and the timeout after which a withdrawal is repeated.
 const REQUEST_TIMEOUT_MS = 30_000;
@@ -96,7 +94,7 @@ export class Channels {
     if (this.#closed === null) this.sync();
     else queueMicrotask(() => this.#closed !== null && channel.end(this.#closed));
     const wrap = (/** @type {any} */ message) => encodeChannelMessage(name, isRaw ? message : postman.encode(message));
-    const isLive = () => listener.state === "subscribed" && !postman.lacksChannels;
+    const isLive = () => listener.state === "subscribed";
     /** @type {(message: any, send: (envelope: Uint8Array, options: object) => Promise<any>) => Promise<any>} */
     const write = (message, send) => {
       try {
@@ -159,7 +157,7 @@ export class Channels {
 
   /** @type {(name: string | undefined) => boolean} Returns true if the client's node has a queue for this channel. */
   isApart(name) {
-    return this.#postman.questions.nodeClock.isKnown && this.#apart.has(this.#all.get(name));
+    return this.#apart.has(this.#all.get(name));
   }
 
   /** @type {(keys: string[]) => Promise<unknown>} Resolves once each of these calls has begun, or never will. */
@@ -172,7 +170,7 @@ export class Channels {
    * @param {string} topic
    */
   reportOtherData(topic) {
-    if (this.#isReporting || this.#postman.lacksChannels) return;
+    if (this.#isReporting) return;
     this.#isReporting = true;
     const done = () => (this.#isReporting = false);
     this.#askNode({ differs: topic }, REQUEST_TIMEOUT_MS).then(done, done);
@@ -249,13 +247,13 @@ export class Channels {
 
   /**
    * Handles a session that continues at another node, which may lack requests that the last node had not replicated.
-   * @param {Record<string, boolean> | undefined} subscribed The topics of the channels that the node knows of, each with
-   * whether the application has joined it too. A node of an earlier version does not say.
+   * @param {Record<string, boolean>} subscribed The topics of the channels that the node knows of, each with
+   * whether the application has joined it too.
    * @param {boolean} wasLost
    */
   handleMove(subscribed, wasLost) {
     // A polling client can reach the next node before its last subscription does.
-    if (subscribed !== undefined && (wasLost || now() - this.#answeredAt > REPLICATION_MS)) this.#reconcile(subscribed);
+    if (wasLost || now() - this.#answeredAt > REPLICATION_MS) this.#reconcile(subscribed);
     const unreplicated = this.#unreplicated;
     if (unreplicated === null || !(wasLost || now() - unreplicated.at > REPLICATION_MS)) return;
     // A request that only the last node has stored would never be answered.
@@ -287,11 +285,6 @@ export class Channels {
     clearTimeout(this.#retry);
     for (const channel of this.#all.values()) channel.handleLeft();
     for (const channel of [...this.#all.values()]) if (this.#closed !== null) channel.end(why);
-  }
-
-  /** @returns {Error | undefined} The error for a node that has no channels. */
-  oldNodeError() {
-    return this.#postman.lacksChannels ? new ConnectionError(NO_CHANNELS) : undefined;
   }
 
   /** Returns what the next page load needs to continue. */
@@ -329,7 +322,6 @@ export class Channels {
     const reason = `the channel ${name} is ${state}`;
     if (phase === "ended") throw readRefusal(reason, why instanceof Refusal ? why : undefined);
     if (phase === "gone" && !options.lasts) throw new Refusal(reason, { code: "refused" });
-    if (this.#postman.isOpen && this.#postman.lacksChannels) throw this.oldNodeError();
     if (phase !== "open" && guardFailures.refusal !== undefined) throw guardFailures.refusal;
   }
 
@@ -376,15 +368,10 @@ export class Channels {
     // Channels that only linger would count towards the session's limits, such as that of what it shows in presence.
     if (joining.length > 0) all.forEach((channel) => channel.stopLingering());
     const leaving = all.filter(({ isLeaving }) => isLeaving).slice(0, 128);
-    if (!postman.isOpen || postman.lacksChannels || joining.length + leaving.length === 0) {
+    if (!postman.isOpen || joining.length + leaving.length === 0) {
       this.#isBusy = false;
       const retryAt = Math.min(...all.filter(({ isDue }) => isDue).map(({ guardFailures }) => guardFailures.retryAt));
       if (postman.isOpen && Number.isFinite(retryAt)) this.#syncIn(Math.ceil(retryAt - now()));
-      // The channels wait for another node.
-      for (const channel of postman.isOpen ? joining : []) {
-        postman.outbox.reject(({ subscription }) => subscription?.channel === channel, this.oldNodeError());
-        this.#fail(channel, this.oldNodeError());
-      }
       return;
     }
     const { session, node } = postman;
@@ -412,7 +399,7 @@ export class Channels {
       this.#failures = 0;
     } catch (error) {
       this.#failures += 1;
-      // Otherwise the session has changed, or its node is an old one.
+      // Otherwise the session has changed.
       if (error instanceof TimeoutError && postman.isOpen)
         joining.forEach((channel) =>
           this.#fail(channel, new TimeoutError(`${channel.name}: ${error.message}; trying again`)),
@@ -432,11 +419,7 @@ export class Channels {
 
   /** @type {(all: Channel[]) => Channel[]} Returns the channels of the next request: those that have waited longest. */
   #nextToJoin(all) {
-    let due = all.filter(({ isDue, guardFailures }) => isDue && guardFailures.retryAt <= now());
-    // A node of an earlier version answers only when all guards have, and one that fails may take seconds.
-    if (!this.#postman.questions.nodeClock.isKnown && due.some(({ guardFailures }) => guardFailures.count === 0)) {
-      due = due.filter(({ guardFailures }) => !guardFailures.isFailing);
-    }
+    const due = all.filter(({ isDue, guardFailures }) => isDue && guardFailures.retryAt <= now());
     const askedAt = (/** @type {Channel} */ channel) => this.#askedAt.get(channel) ?? -1;
     return due.sort((one, other) => askedAt(one) - askedAt(other)).slice(0, REQUEST_CHANNELS);
   }
@@ -478,13 +461,7 @@ export class Channels {
         const [outcome] = await this.#sendRequest({
           subscribe: [{ topic: channel.name, history: limit, before: end }],
         }).catch((why) => {
-          if (
-            why instanceof TimeoutError ||
-            why instanceof Refusal ||
-            this.#closed !== null ||
-            this.#postman.lacksChannels
-          )
-            throw why;
+          if (why instanceof TimeoutError || why instanceof Refusal || this.#closed !== null) throw why;
           // The session or the credential has changed. The listener notices if the user has changed too.
           return /** @type {any[]} */ ([{ error: why.message, again: true }]);
         });
@@ -524,7 +501,6 @@ export class Channels {
 
   /** @type {(request: object) => Promise<any[]>} */
   async #sendRequest(request) {
-    if (this.#postman.lacksChannels) throw this.oldNodeError();
     try {
       return JSON.parse(await this.#askNode(request, this.#timeout.ms));
     } catch (error) {

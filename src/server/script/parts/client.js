@@ -108,7 +108,7 @@ export class Client {
     this.#identityCheck = new IdentityCheck(this.#dialer, postman.currentUser, this.#outage);
     this.#persistence = new Persistence(postman, () => this.#restore());
     this.#liveness = new Liveness({
-      test: () => (postman.lacksChannels || this.#phase.connection.isUntestable ? undefined : postman.channels.test()),
+      test: () => (this.#phase.connection.isUntestable ? undefined : postman.channels.test()),
       idleMs: () => postman.outbox.idleMs(true),
       awaitsAnswer: () => postman.questions.isAnyOpen,
       sendHeartbeat: () => this.#phase.connection.sendHeartbeat?.(),
@@ -516,7 +516,7 @@ export class Client {
    * @returns {() => void} A function that reports the new state to the application.
    */
   #handleHello(hello, expired) {
-    this.#phase.connection.handleHello(hello);
+    this.#phase.connection.handleHello?.(hello);
     this.#isSameLogin = true;
     const isNew = this.#phase.name === "dialing";
     if (isNew) {
@@ -538,8 +538,7 @@ export class Client {
     const phase = this.#phase;
     const isTokenOutdated = this.#keptToken.noteRecheck(hello.recheck);
     return () => {
-      // A node of an earlier version may send a long message in one piece, behind a prompt answer.
-      if (isNew && hello.cluster?.id !== undefined) this.#liveness.resetTimeoutIfFast();
+      if (isNew) this.#liveness.resetTimeoutIfFast();
       if (expired) this.#postman.emit("onState", "expired");
       // A poll can lead to a new session while the client stays connected.
       if (expired && this.#state === "connected") this.#postman.emit("onState", "connected");

@@ -106,7 +106,7 @@ export class CurrentUser {
 
   /**
    * Handles a hello. Returns whether the user has changed, and which authors are that user.
-   * @param {string | undefined} user Missing if the application authenticates nobody, or if the node is an old one.
+   * @param {string | undefined} user Missing if the application authenticates nobody.
    * @param {boolean} resumed
    * @returns {{ hasChanged: boolean, isCurrentUser: (author: Author) => boolean }}
    */

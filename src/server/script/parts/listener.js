@@ -185,7 +185,7 @@ export class Listener {
         .filter((/** @type {any} */ frame) => duplicates.isOlder(frame));
       const decoded = frames.flatMap(
         (/** @type {any} */ frame) =>
-          this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic, ...orderOf(frame) })) ?? [],
+          this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic, order: frame.order })) ?? [],
       );
       const page = { messages: decoded, start, older };
       if (decoded.length > 0 || older !== "kept" || start === before)
@@ -292,7 +292,7 @@ export class Listener {
     if (item.pause) return Promise.resolve();
     if (item.next !== undefined) return void this.duplicates.skipTo(item.next, this.name);
     const frame = this.#withTopic(item);
-    const { id, topic, cause, history = false } = frame;
+    const { id, topic, cause, order, history = false } = frame;
     // An earlier page load may have had the last value, so its id does not make it a duplicate.
     const isNew = frame.isLastValue ? this.duplicates.isLatest(frame) : this.duplicates.isNew(frame);
     if (!isNew && this.duplicates.hasOtherData(frame)) {
@@ -300,7 +300,7 @@ export class Listener {
       return this.emit("onGap", { topic, from: "", to: "" });
     }
     if (!isNew || (this.name === null && this.#postman.tryAnswer(frame))) return undefined;
-    const info = { id, topic, cause, ...orderOf(frame), ...(this.name !== null && { history }) };
+    const info = { id, topic, cause, order, ...(this.name !== null && { history }) };
     const waits = this.#decode(frame, (message, raw) => this.#call("onMessage", [message, info], raw));
     return this.events.isEmpty ? waits : allOf([waits, this.#emitEvent(frame, info)]);
   }
@@ -338,15 +338,10 @@ export class Listener {
   }
 }
 
-/** @type {(frame: { order?: string }) => { order?: string }} Returns a frame's sort key as a field. A node of an earlier version sends none. */
-function orderOf({ order }) {
-  return order === undefined ? {} : { order };
-}
-
 /** @type {(frames: any[]) => object[]} Returns the events among the messages of a page. */
 function eventsOf(frames) {
   return frames.flatMap((frame) =>
-    readEvents(frame.message).map((event) => ({ ...event, id: frame.id, ...orderOf(frame) })),
+    readEvents(frame.message).map((event) => ({ ...event, id: frame.id, order: frame.order })),
   );
 }
 

@@ -1,14 +1,14 @@
 // The acknowledged protocol (postman), on any connection. `proto/wire/postman.rs` describes the frames.
 
 import { Answering } from "./answering.js";
-import { Channels, ENVELOPE, NO_CHANNELS, NOTICE_PREFIX } from "./channels.js";
+import { Channels, NOTICE_PREFIX } from "./channels.js";
 import { bodyOf, isTooLong, randomId, readMessage, sleep, TransferProgress } from "./common.js";
 import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
 import { allOf, callEach, logError, RemovableWait } from "./events.js";
 import { firstAnswer } from "./http.js";
 import { Confirmer } from "./inbox/confirmer.js";
 import { DuplicateFilter, Inbox } from "./inbox.js";
-import { INTERNAL, isNamed, Outbox, refusal } from "./outbox.js";
+import { INTERNAL, isNamed, Outbox } from "./outbox.js";
 import { Questions } from "./outbox/questions.js";
 import { CurrentUser } from "./current-user.js";
 
@@ -22,7 +22,6 @@ const PAUSED_LENGTH_LIMIT = 2048;
 const VERIFY_RETRY_MS = 1000;
 // After this many characters, a node sends a mark at once, unless its last mark is stuck in a backlog.
 const MARK_AFTER = 1 << 14;
-const OLD_NODE = "the node is of an earlier version, which answers no questions";
 const OTHER_USER = "the client is another user now";
 const SESSION_ENDED = "the session ended before an answer came";
 const TAKEN_OVER = "another page has taken the push over, or has signed out";
@@ -34,7 +33,7 @@ const TAKEN_OVER = "another page has taken the push over, or has signed out";
  * @property {(login: import("./current-user.js").Login, signal: AbortSignal) => Promise<import("./http.js").HttpResult>}
  * postAs Sends an empty POST to the session, with this login.
  * @property {(query: object, body: string, signal: AbortSignal) => Promise<import("./http.js").HttpResult>} post Sends a channel's query.
- * @property {(cluster: { urls: string[], id?: string }) => void} onCluster
+ * @property {(cluster: { urls: string[], id: string }) => void} onCluster
  * @property {(hello: any, expired: boolean) => () => void} onHello Returns a function that reports the new state to the application.
  * @property {(code: number, reason: string) => void} onClose
  * @property {(since: number) => void} onAckOverdue Called if a push that was sent at `since` is not acknowledged in time.
@@ -59,8 +58,6 @@ export class Postman {
   /** A number that grows with each connection. Frames received on an earlier connection cannot be confirmed. */
   connectionId = 0;
   isOpen = false;
-  /** Whether the node is of a version without channels. */
-  lacksChannels = false;
   currentUser = new CurrentUser();
   answering = new Answering();
   progress = new TransferProgress();
@@ -89,8 +86,6 @@ export class Postman {
   #notices = new DuplicateFilter();
   /** True if the page has forgotten its user before the store was open. */
   #mustClearStore = false;
-  /** Whether the node is of an earlier version, whose handler would see questions and answers as ordinary messages. */
-  #isOldNode = false;
   /** @type {string | undefined} The user's latest recheck, as a hello has named it. */
   #recheck = undefined;
 
@@ -122,7 +117,6 @@ export class Postman {
 
   /** @type {(message: any, askOptions?: { timeout?: number }, options?: import("./outbox.js").PushOptions) => Promise<any>} */
   ask(message, askOptions = {}, options = { shown: message }) {
-    if (this.#isOldNode) return refusal(new Error(OLD_NODE));
     const answer = this.questions.ask(this.encode(message), askOptions, options).then((reply) => this.decode(reply));
     // The channel's `onError` has a refusal, too.
     if (options.subscription !== undefined) answer.catch(() => {});
@@ -134,7 +128,7 @@ export class Postman {
    * @type {(message: any, kind?: string) => boolean}
    */
   pushFleeting(message, kind) {
-    // Nodes of earlier versions treat a fleeting message as a push, so it needs a unique key.
+    // A node demands a key, as for a push.
     const id = `fleeting ${randomId()}`;
     const text = JSON.stringify({ id, fleeting: true, ...bodyOf(this.encode(message)) });
     if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
@@ -459,8 +453,7 @@ export class Postman {
     // Nothing is sent until the pushes of other users are removed.
     this.handleLoss();
     const { connectionId } = this;
-    Object.assign(this, { session, node, user: user ?? this.user, lacksChannels: hello.channels !== true });
-    this.#isOldNode = hello.answers !== true;
+    Object.assign(this, { session, node, user: user ?? this.user });
     this.questions.handleHello(hello);
     if (!resumed) {
       this.position = this.liveSince = null;
@@ -479,13 +472,6 @@ export class Postman {
     // An expired session may have taken a recheck with it.
     else if (expired || (hello.recheck ?? this.#recheck) !== this.#recheck) this.#handleRecheck();
     this.#recheck = hello.recheck ?? this.#recheck;
-    // The handler of an earlier version would take an envelope for a message to the client's own path.
-    if (this.lacksChannels)
-      this.outbox.reject(({ text }) => text.includes(`,${ENVELOPE}`), new ConnectionError(NO_CHANNELS));
-    if (this.#isOldNode) {
-      this.questions.fail(new Error(OLD_NODE));
-      this.outbox.forget(isNamed);
-    }
     if (this.connectionId === connectionId) this.#handleCluster(hello.cluster ?? {});
     // A callback may have closed or renewed the client.
     if (this.connectionId !== connectionId) return;
@@ -524,7 +510,7 @@ export class Postman {
   }
 
   /**
-   * Records the cluster's size and URLs. A node of an earlier version sends fewer fields.
+   * Records the cluster's size and URLs. The hello of a node that has just started may lack them.
    * @param {{ size?: number, urls?: string[], id?: string }} cluster
    */
   #handleCluster({ size = null, urls, id }) {
@@ -602,7 +588,7 @@ export class Postman {
     }
     // Only the session that was asked can answer, and it has one user.
     const author = { user: this.currentUser.key, isInSession: true };
-    if (reply !== undefined && !this.#isOldNode && session === this.session)
+    if (reply !== undefined && session === this.session)
       this.outbox.push(reply, { name, author, overtakes: true }).catch((error) => this.fail(error));
   }
 }

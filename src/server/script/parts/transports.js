@@ -3,7 +3,7 @@
 import { isCrossOrigin, partsOf } from "./address.js";
 import { protocolsOf } from "./client/token.js";
 import { listen, now, sleep, withTimeout } from "./common.js";
-import { closedWith, firstAnswer, postLast, request, sendBeacon } from "./http.js";
+import { firstAnswer, postLast, request, sendBeacon } from "./http.js";
 import { TabScheduler, TURN_S } from "./tab-scheduler.js";
 
 // The longest body of a POST with several pushes, in characters. A longer push is posted alone.
@@ -31,7 +31,7 @@ const WEBSOCKET_PROBE_TIMEOUT_MS = 10_000;
 const RECEIVING_MS = 3000;
 // How often a client sends a heartbeat while the node's pings are stuck behind a download.
 const CLIENT_HEARTBEAT_MS = 10_000;
-// A POST that says nothing, to nodes of all versions.
+// A POST that says nothing.
 const NO_CONFIRMATION = '{"confirm":0}';
 
 /**
@@ -65,7 +65,7 @@ const NO_CONFIRMATION = '{"confirm":0}';
  *
  * @typedef {object} Connection
  * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if the connection is not open.
- * @property {(hello: any) => void} handleHello
+ * @property {(hello: any) => void} [handleHello]
  * @property {(code?: number, frames?: string[]) => void} close With 1000, it ends the session, after these pushes,
  * which `trySend` has had.
  * @property {boolean} isOpen
@@ -80,8 +80,6 @@ const NO_CONFIRMATION = '{"confirm":0}';
 
 class WebSocketConnection {
   #socket;
-  /** True if the node announces its close by a frame. A close without one is then a proxy's. */
-  #closes = true;
   #closing = new AbortController();
   #heartbeatSentAt = now();
 
@@ -101,7 +99,7 @@ class WebSocketConnection {
     let parts = "";
     let heartbeatAt = -Infinity;
     let wasOpen = false;
-    // A node that would overlook the token refuses this version. The other transports then bring it a header.
+    // This version says that a subprotocol has the token.
     if (token !== undefined) query["X-Exosphere-Postman"] = "1.bearer";
     const url = address(query).replace("http", "ws");
     this.#socket = token === undefined ? new WebSocket(url) : new WebSocket(url, protocolsOf(token));
@@ -120,10 +118,10 @@ class WebSocketConnection {
         parts = "";
       } else if (data[0] === "{") receive(data);
     };
-    this.#socket.onclose = async ({ code, reason }) => {
+    this.#socket.onclose = async () => {
       this.#socket.onclose = null;
-      if (wasOpen || !hasOneTransport)
-        return onLoss(this.#closes || code === 1005 || code === 1006 ? {} : closedWith(code, reason));
+      // A node announces its close by a frame, so the code of this one may be a proxy's.
+      if (wasOpen || !hasOneTransport) return onLoss({});
       const loss = await this.#diagnoseRefusal(address({ "X-Atmosphere-Transport": "websocket" }), token);
       return this.#closing.signal.aborted || onLoss(loss);
     };
@@ -166,10 +164,6 @@ class WebSocketConnection {
     if (!this.isOpen) return false;
     this.#socket.send(text);
     return true;
-  }
-
-  handleHello({ closes = false }) {
-    this.#closes = closes;
   }
 
   /** Sends a heartbeat, because the node's pings may be stuck behind a long message. */

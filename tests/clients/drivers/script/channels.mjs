@@ -9,24 +9,8 @@ import WebSocket from "ws";
 import { run, TIMEOUT, until } from "../../support/clients.mjs";
 import { bundle, startNode } from "../../support/processes.mjs";
 
-/** A WebSocket whose next hellos can look like those of an earlier version. */
-class Socket extends WebSocket {
-  static isOld = false;
-  static sent = [];
-
-  emit(name, data, ...rest) {
-    if (name === "message" && Socket.isOld) data = Buffer.from(String(data).replace(',"channels":true', ""));
-    return super.emit(name, data, ...rest);
-  }
-
-  send(text) {
-    Socket.sent.push(text);
-    super.send(text);
-  }
-}
-
 await run(300_000, async () => {
-  Object.assign(globalThis, { WebSocket: Socket });
+  Object.assign(globalThis, { WebSocket });
   const node = await startNode(process.argv[2]);
   const served = await fetch(`${node.url}/rt/exosphere.js`);
   assert.equal(served.headers.get("content-encoding"), "gzip");
@@ -132,21 +116,7 @@ await run(300_000, async () => {
   await assert.rejects(reader.history(), /status 401 .*credentials: "include"/);
   Object.assign(globalThis, { location: undefined, fetch: realFetch });
 
-  // An old node is sent no envelope. The channel opens on a new one.
   for (const client of [writer, reader]) client.close();
-  Object.assign(Socket, { isOld: true, sent: [] });
-  const complaints = [];
-  const client = open("ana");
-  const waiting = follow(client, "/project/old", { onError: (error) => complaints.push(error.message) });
-  await assert.rejects(waiting.push("early"), /earlier version/);
-  await sees(complaints, ["the node is of an earlier version, which has no channels"]);
-  assert.deepEqual(Socket.sent, []);
-  Socket.isOld = false;
-  client.renew();
-  await waiting.ready;
-  await waiting.push("late");
-  await sees(waiting.heard, ["late"]);
-  client.close();
 
   // On a server, the hooks connect nothing.
   const rendered = await bundle(`

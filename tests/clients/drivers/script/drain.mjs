@@ -65,8 +65,9 @@ async function triesAgain() {
   await once(gone, "listening");
   const { port } = /** @type {any} */ (gone.address());
   gone.on("connection", (socket) => {
-    socket.send(JSON.stringify({ hello: 1, session: randomUUID(), node: "00000000000000ff", resumed: false }));
-    socket.close(1001, `go to http://127.0.0.1:${door.port}`);
+    socket.send(JSON.stringify({ hello: 1, session: randomUUID(), node: "00000000000000ff", resumed: false, time: Date.now() }));
+    socket.send(JSON.stringify({ close: 1001, reason: `go to http://127.0.0.1:${door.port}` }));
+    socket.close(1001);
     gone.close();
   });
   const heard = [];

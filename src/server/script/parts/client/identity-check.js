@@ -39,19 +39,16 @@ export class IdentityCheck {
 
   /**
    * Returns true if the client may stay at the node of this hello. Reports a cookie that may be missing.
-   * @type {(hello: { resumed: boolean, user?: string, bound?: boolean, cluster?: { id?: string } }) => boolean}
+   * @type {(hello: { resumed: boolean, user?: string, bound?: boolean }) => boolean}
    */
-  tryAccept({ resumed, user, bound = false, cluster }) {
+  tryAccept({ resumed, user, bound = false }) {
     const { url, nodes, isUnverified } = this.#dialer;
-    // A newer node of another cluster would have refused the request.
-    const mayBeOtherCluster = nodes.clusterAt(url) !== undefined && cluster?.id === undefined && !user;
     // The user may have changed in another tab. A node of this cluster that gets the same cookies is trusted to report that.
-    const isSignedIn = Boolean(user) && cluster?.id !== undefined && nodes.sharesCookies(url);
+    const isSignedIn = Boolean(user) && nodes.sharesCookies(url);
     const isUnknown = isUnverified && !isSignedIn && !this.#currentUser.expects(user, nodes.sharesCookies(url));
     const lacksCookie = isUnverified && this.#isCookieBound && !bound;
     if (!resumed && (isUnknown || lacksCookie)) this.#reportMissingCookie({});
-    if (!resumed && (mayBeOtherCluster || isUnknown || (lacksCookie && now() - this.#lostAt < BOUND_SESSION_WAIT_MS)))
-      return false;
+    if (!resumed && (isUnknown || (lacksCookie && now() - this.#lostAt < BOUND_SESSION_WAIT_MS))) return false;
     this.#isCookieBound = bound;
     return true;
   }

@@ -11,7 +11,7 @@ export class Nodes {
   own;
   /** @type {string[]} The URLs that nodes have named. */
   learned = [];
-  /** @type {string | undefined} The cluster that has named the learned URLs. A node of an earlier version has no id. */
+  /** @type {string | undefined} The cluster that has named the learned URLs. */
   #clusterId = undefined;
   #discovers;
   /** @type {Map<string, number>} When each URL may be tried again, by its `Retry-After`. */
@@ -29,7 +29,7 @@ export class Nodes {
   /**
    * Replaces the learned URLs.
    * @param {string} source The URL of the node that names them.
-   * @param {{ urls: string[], id?: string }} cluster
+   * @param {{ urls: string[], id: string }} cluster
    */
   learn(source, { urls, id }) {
     const named = urls.map((origin) => this.#urlAt(source, origin));
@@ -37,8 +37,7 @@ export class Nodes {
     // Rotate the list at random, so that the clients of a dead node spread over the others.
     others.push(...others.splice(0, Math.random() * others.length));
     this.learned = others.slice(0, LEARNED_LIMIT);
-    // During an upgrade, the source may be an older node of the same cluster, which sends no id.
-    if (id !== undefined || this.isOwn(source)) this.#clusterId = id;
+    this.#clusterId = id;
   }
 
   /**

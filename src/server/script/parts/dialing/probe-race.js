@@ -154,7 +154,7 @@ export class ProbeRace {
       "X-Exosphere-Cluster-Id": nodes.clusterAt(url),
     });
     this.#probes.add(controller);
-    const { status, text, isFromNode, waitMs } = await request(probe, {
+    const { status, text, waitMs } = await request(probe, {
       credentials: "omit",
       signal: controller.signal,
     });
@@ -164,8 +164,8 @@ export class ProbeRace {
     nodes.setRetryAfter([url], waitMs);
     const body = parseOrText(text);
     if (body?.cluster !== undefined) return body.busy ? "alive" : "ready";
-    // A node of an earlier version does not support probes, and a proxy may demand a credential.
-    const isAlive = (isFromNode && status === 501) || (nodes.isOwn(url) && status < 500 && status !== 429);
+    // A proxy may demand a credential.
+    const isAlive = nodes.isOwn(url) && status < 500 && status !== 429;
     return isAlive ? "alive" : "failed";
   }
 

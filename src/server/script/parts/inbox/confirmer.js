@@ -78,7 +78,7 @@ export class Confirmer {
   }
 }
 
-/** @type {(mark: number, owed: string[]) => object} Nodes of earlier versions ignore a confirmation of mark 0. */
+/** @type {(mark: number, owed: string[]) => object} A partial confirmation has 0 in place of its mark. */
 function confirmationOf(mark, owed) {
   if (owed.length === 0) return { confirm: mark };
   const except = pausable(owed);

@@ -8,13 +8,8 @@ const WITHDRAWALS_LIMIT = 128;
 
 /** Estimates the node's calendar, because the page's own may be wrong. */
 export class NodeClock {
-  /** @type {{ time: number, at: number } | null} */
+  /** @type {{ time: number, at: number } | null} Null until the first hello. */
   #reading = null;
-
-  /** False for a node of an earlier version, which has one queue for all channels, and knows no withdrawals. */
-  get isKnown() {
-    return this.#reading !== null;
-  }
 
   /** The node's time in ms. The wall clock may jump ahead, so it is not used: after system sleep, a deadline is rather too early. */
   get time() {
@@ -22,14 +17,14 @@ export class NodeClock {
     return time + now() - at;
   }
 
-  /** @param {number | undefined} time */
+  /** @param {number} time */
   set(time) {
-    this.#reading = typeof time === "number" ? { time, at: now() } : null;
+    this.#reading = { time, at: now() };
   }
 
   /** @param {number | undefined} time The time in a refusal. That may be old, so it only sets the clock forward. */
   correct(time) {
-    if (this.isKnown && time > this.time) this.set(time);
+    if (time > this.time) this.set(time);
   }
 }
 

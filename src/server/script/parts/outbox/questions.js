@@ -22,7 +22,7 @@ const ANSWER_LIMIT_MS = 30_000;
  * a timeout is kept across a reload. Other questions are not, because only their answers matter.
  */
 export class Questions {
-  nodeClock = new NodeClock();
+  #nodeClock = new NodeClock();
   #runId = randomId();
   #number = 0;
   /** How many questions the nodes have stored. */
@@ -70,7 +70,7 @@ export class Questions {
     const isDeadline = timeout !== undefined && shown !== INTERNAL;
     const endsAt = now() + ms;
     const finalMessage = () => {
-      const until = isDeadline && this.#hooks.isApart(topic) && Math.floor(this.nodeClock.time + endsAt - now());
+      const until = isDeadline && this.#hooks.isApart(topic) && Math.floor(this.#nodeClock.time + endsAt - now());
       return Number.isSafeInteger(until) ? withDeadline?.(until) : undefined;
     };
     const { author } = this.#outbox;
@@ -105,11 +105,10 @@ export class Questions {
     for (const question of this.#open.values()) question.author = this.#outbox.author;
   }
 
-  /** @param {{ time?: number, resumed: boolean }} hello */
+  /** @param {{ time: number, resumed: boolean }} hello */
   handleHello({ time, resumed }) {
-    this.nodeClock.set(time);
+    this.#nodeClock.set(time);
     if (!resumed) this.handleSessionEnd();
-    else if (!this.nodeClock.isKnown) this.#withdrawals.finish();
   }
 
   handleSessionEnd() {
@@ -122,7 +121,7 @@ export class Questions {
     const { answer: key, error, code, data } = frame;
     const question = this.#open.get(key);
     if (code === "call_expired") {
-      this.nodeClock.correct(data?.time);
+      this.#nodeClock.correct(data?.time);
       if (question !== undefined) this.#reject(key, noAnswer(question));
     } else if (question !== undefined) {
       if (question.shown !== INTERNAL) this.#advanceBehind(question);
@@ -216,9 +215,9 @@ export class Questions {
     }
   }
 
-  /** @type {(key: string, question: any) => boolean} Returns false if no node has the call, or can withdraw it. */
+  /** @type {(key: string, question: any) => boolean} Returns false if no node has the question, or if it is no call. */
   #tryWithdraw(key, { isWithdrawable }) {
-    if (!isWithdrawable || !this.nodeClock.isKnown || this.#outbox.isUnsent(key)) return false;
+    if (!isWithdrawable || this.#outbox.isUnsent(key)) return false;
     this.#withdrawals.add(key);
     return true;
   }

@@ -11,9 +11,9 @@ import { isObject, parseOrText, randomId } from "../common.js";
  * @property {string} text The frame.
  * @property {string} [user]
  * @property {string} [topic] Its channel.
- * @property {string} [path] The path of its client. Released scripts have saved none.
+ * @property {string} [path] The path of its client. Most builds of 0.1.0 have saved none.
  * @property {{ topic: string, text: string }} [change]
- * @property {number} [time] When the user has written it. Released scripts have saved none.
+ * @property {number} [time] When the user has written it. Most builds of 0.1.0 have saved none.
  * @property {string} [sentIn] The last session in which it was sent.
  * @property {string[]} [was] The sessions before that one.
  * @property {number} [order] Its place in the tab store.
@@ -38,7 +38,7 @@ export class StorageNamespace {
     return localStorage.getItem(`exosphere.user.${this.name}`) ?? undefined;
   }
 
-  /** The tab store that was last saved. Released scripts have numbered theirs, and used the first. */
+  /** The tab store that was last saved. Most builds of 0.1.0 have numbered theirs, and used the first. */
   get latest() {
     return localStorage.getItem(`exosphere.latest.${this.name}`) ?? "0";
   }
@@ -149,10 +149,10 @@ export class TabStore {
     }
     const orders = [...found.keys()].sort((a, b) => a - b);
     this.#order = (orders.at(-1) ?? 0) + 1;
-    // A released script may have sent any of its pushes in its last session.
-    const released = { time: 0, sentIn: this.state?.session ?? undefined };
+    // A push without a time does not say whether it was sent. It may have been, in the last session.
+    const presumed = { time: 0, sentIn: this.state?.session ?? undefined };
     const pushes = orders.filter((order) => found.get(order) !== null).map((order) => ({ ...found.get(order), order }));
-    return pushes.map((push) => (push.time === undefined ? { ...push, ...released } : push)).sort(byTime);
+    return pushes.map((push) => (push.time === undefined ? { ...push, ...presumed } : push)).sort(byTime);
   }
 
   /** @param {object} state */
