@@ -45,8 +45,6 @@ export interface Calling<T = unknown> {
    * if it was dropped because the channel is not subscribed, or the client is not connected.
    */
   callEphemeral<Name extends CallName<T>>(name: Name, ...data: DataArguments<CallsOf<T>[Name]>): boolean;
-  /** @deprecated The former name of `callEphemeral`. */
-  callFleeting<Name extends CallName<T>>(name: Name, ...data: DataArguments<CallsOf<T>[Name]>): boolean;
 }
 
 /** The function `query` of a channel. `T` is its `Table`. */
@@ -202,15 +200,6 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
     options?: ChannelOptions<ChannelIn, ChannelFleeting>,
   ): Channel<ChannelIn, ChannelOut, ChannelFleeting>;
   /**
-   * Loads the state of a topic that has a `Builder::state`, and follows it. `reduce` gets each change in the order of the
-   * versions. It returns a new state, and must leave the old one unchanged. If a change is missing, the client loads again.
-   */
-  follow<Value, Change = unknown>(
-    topic: string,
-    reduce?: Reducer<Value, Change> | null,
-    options?: StateOptions<Value>,
-  ): SharedState<Value, Change>;
-  /**
    * Loads the state of a channel that has a `map` or a `load`, and follows it. `T` is the channel's `Table`.
    *
    * A map is an object with its entries, and its version is always 0. It needs reducers only for pending changes. With a
@@ -218,7 +207,7 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    */
   follow<Value = any, T = unknown>(
     topic: string,
-    reducers: Reducers<Value, T>,
+    reducers?: Reducers<Value, T> | null,
     options?: StateOptions<Value>,
   ): LiveState<Value, T>;
   /** Adds a callback for what happens from now on, beside that of the option. Returns a function that removes it. */
@@ -735,7 +724,12 @@ export interface StateOptions<Value> {
 }
 
 /** A topic's state, which follows the application's database by a table of reducers. `T` is the channel's `Table`. */
-export interface LiveState<Value, T = unknown> extends Omit<SharedState<Value, T>, "change"> {
+export interface LiveState<Value, T = unknown> extends Calling<T>, Listening<T> {
+  readonly view: StateView<Value>;
+  /** Short for `view.state`. */
+  readonly state: Value | undefined;
+  /** Resolves once the state is first loaded with its `rows`, or `close` is called. Rejects if it is refused. */
+  readonly ready: Promise<void>;
   /**
    * Calls a handler that changes the state, and shows the change at once if `name` has a reducer. Resolves with the new
    * version and the handler's answer. If the handler has changed nothing, the change is taken back, and the version is
@@ -748,26 +742,6 @@ export interface LiveState<Value, T = unknown> extends Omit<SharedState<Value, T
     name: Name,
     ...rest: CallArguments<CallsOf<T>[Name]>
   ): Promise<{ version: number; data: ChangeAnswer<T, AnswerOf<CallsOf<T>[Name]>> }>;
-}
-
-/** A topic's state with one reducer for the changes of a raw route, or with none. Without one, `Change` may be a `Table`. */
-export interface SharedState<Value, Change> extends Calling<Change>, Listening<Change> {
-  readonly view: StateView<Value>;
-  /** Short for `view.state`. */
-  readonly state: Value | undefined;
-  /** Resolves once the state is first loaded with its `rows`, or `close` is called. Rejects if it is refused. */
-  readonly ready: Promise<void>;
-  /**
-   * Shows a change at once, and sends it to the topic's handler as JSON. Resolves with the handler's answer.
-   *
-   * A change is a push. It waits while the client is offline, and is sent again until a node has stored it, also in a new
-   * session. With `persist`, a later or another page of the same user sends it too. So the handler may get it twice, with
-   * the same `push_id()`.
-   *
-   * It is taken back, and this rejects, if it is refused, if the handler fails or takes 30 s, or after `timeout` ms. That
-   * also happens if a node had stored it, and the session ended before the answer came. If it was committed, it reappears.
-   */
-  change<Answer = { version: number }>(change: Change, options?: Omit<CallOptions, "key">): Promise<Answer>;
   /**
    * Adds older rows to the window of a list, and resolves once the state has them. Calls meanwhile share that page. It
    * waits while the client is offline. Rejects if the page cannot be loaded, or if the window has its limit of 5,000 rows.

@@ -20,9 +20,7 @@ import type {
   QueryAnswer,
   QueryData,
   QueryName,
-  Reducer,
   Reducers,
-  SharedState,
   State,
   StateView,
   StoredEvent,
@@ -134,19 +132,13 @@ export function useQuery<T, Name extends QueryName<T>>(
 ): UsedQuery<QueryAnswer<T, Name>>;
 
 /**
- * Loads a topic's state and follows it while the component is mounted, unless `topic` is null or undefined. `reduce`
- * returns a new state, and may be another function in each render. Hooks of one topic share one copy if their reducers
- * are the same functions. That copy has the most `rows` that any of them wants. The functions belong to the topic and
- * the user of their render.
+ * Loads a channel's state and follows it while the component is mounted, unless `topic` is null or undefined. `T` is
+ * the channel's `Table`. A reducer returns a new state, and may be another function in each render. Hooks of one topic
+ * share one copy if their reducers are the same functions. That copy has the most `rows` that any of them wants. The
+ * functions belong to the topic and the user of their render.
  */
-export function useSharedState<Value, Change = unknown>(
-  topic: string | null | undefined,
-  reduce?: Reducer<Value, Change> | null,
-  options?: UseStateOptions<Change>,
-): StateView<Value> & Pick<SharedState<Value, Change>, keyof Calling | "change" | "older" | "shrink">;
-/** Does the same with a table of reducers, for a channel of an `App`. `T` is the channel's `Table`. */
 export function useSharedState<Value = any, T = unknown>(
   topic: string | null | undefined,
-  reducers: Reducers<Value, T>,
+  reducers?: Reducers<Value, T> | null,
   options?: UseStateOptions<T>,
 ): StateView<Value> & Pick<LiveState<Value, T>, keyof Calling | "change" | "older" | "shrink">;

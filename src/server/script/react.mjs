@@ -26,6 +26,7 @@ import { connect, ConnectionError, TimeoutError } from "./exosphere.mjs";
  * @property {Set<ReducerGroup>} groups The groups that further hooks may join.
  * @property {Write[]} waiting The pushes of all hooks that wait for the client or for an effect, oldest first.
  *
+ * @typedef {Record<string, Function>} ReducerTable
  * @typedef {{ timeout?: number, signal?: AbortSignal }} WriteOptions
  * @typedef {{ binding: TopicBinding, send: Function, resolve: Function, reject: (why: Error) => void }} Write
  */
@@ -247,33 +248,36 @@ export function useQuery(channel, name, data) {
 
 /**
  * @param {string | null | undefined} topic
- * @param {any} [reduce] A table of reducers, or one function.
+ * @param {ReducerTable | null} [given]
  * @param {import("./react.js").UseStateOptions} options
  * @returns {any}
  */
-export function useSharedState(topic, reduce, { rows, keepFor, on, onGap } = {}) {
+export function useSharedState(topic, given, { rows, keepFor, on, onGap } = {}) {
+  const reducers = given ?? {};
+  if (typeof reducers !== "object")
+    throw new TypeError("`useSharedState` needs reducers, such as { added: (state, data) => ... }");
   const { client, scope } = useProvided();
   const binding = useMemo(() => new TopicBinding(scope, topic ?? null, follow), [scope, topic]);
   const latest = useLatest(binding);
-  // A render for another topic may have a function for another type, and other hooks may share this one's copy.
-  const own = useMemo(() => ({ binding, reduce, rows, keepFor, onGap, group: null }), [binding]);
+  // A render for another topic may have reducers for another type, and other hooks may share this one's copy.
+  const own = useMemo(() => ({ binding, reducers, rows, keepFor, onGap, group: null }), [binding]);
   useInsertionEffect(() => {
-    Object.assign(own, { reduce, rows, keepFor, onGap });
-    own.group?.offer(reduce);
+    Object.assign(own, { reducers, rows, keepFor, onGap });
+    own.group?.offer(reducers);
   });
   // A hook whose reducers come to differ from those of its group gets a copy of its own, and keeps it.
   const [apart, setApart] = useState(null);
   const isApart = apart === own;
   const callListener = useListeners(on);
-  const names = isTable(reduce) ? JSON.stringify(Object.keys(reduce).sort()) : null;
+  const names = JSON.stringify(Object.keys(reducers).sort());
   const [shown, setShown] = useState({ binding: null, view: LOADING });
-  const kept = useMemo(() => /** @type {any} */ (client)?.keptView?.(binding.topic) ?? LOADING, [client, binding]);
+  const kept = useMemo(() => /** @type {any} */ (client)?.keptView(binding.topic) ?? LOADING, [client, binding]);
   useEffect(() => {
     if (client === null || binding.topic === null) return undefined;
     const groups = isApart ? new Set() : binding.scope.groups;
-    const group = (own.group = ReducerGroup.join(groups, binding.topic, own.reduce));
+    const group = (own.group = ReducerGroup.join(groups, binding.topic, own.reducers));
     const { unsubscribe } = binding.subscribe(client, {
-      reduce: group.forwarders(),
+      reducers: group.forwarders(),
       kind: group,
       rows: own.rows,
       keepFor: own.keepFor,
@@ -289,17 +293,11 @@ export function useSharedState(topic, reduce, { rows, keepFor, on, onGap } = {})
     };
   }, [client, binding, own, latest, names, isApart, callListener]);
   useEffect(() => {
-    if (own.group?.has(own.reduce) === false) setApart(own);
+    if (own.group?.has(own.reducers) === false) setApart(own);
   });
-  // The prop `client` may be one of an earlier script.
-  useEffect(() => binding.channel?.shared.wantRows?.(rows), [binding, rows]);
+  useEffect(() => binding.channel?.shared.wantRows(rows), [binding, rows]);
   const view = hasEnded(scope) ? LOADING : shown.binding === binding ? shown.view : kept;
-  return {
-    ...view,
-    change: names === null ? binding.actions.ask : binding.changeByName,
-    ...binding.calls,
-    ...binding.paging,
-  };
+  return { ...view, change: binding.change, ...binding.calls, ...binding.paging };
 }
 
 /** What one `useChannel` has read of one topic, as one user. */
@@ -393,23 +391,23 @@ class ReducerGroup {
   #members = 0;
   #groups;
   #topic;
-  #reduce;
+  #reducers;
 
   /**
    * @param {Set<ReducerGroup>} groups
    * @param {string} topic
-   * @param {any} reduce
+   * @param {ReducerTable} reducers
    */
-  constructor(groups, topic, reduce) {
+  constructor(groups, topic, reducers) {
     this.#groups = groups.add(this);
     this.#topic = topic;
-    this.#reduce = reduce;
+    this.#reducers = reducers;
   }
 
-  /** @type {(groups: Set<ReducerGroup>, topic: string, reduce: any) => ReducerGroup} */
-  static join(groups, topic, reduce) {
-    const known = [...groups].find((group) => group.#topic === topic && group.has(reduce));
-    const group = known ?? new ReducerGroup(groups, topic, reduce);
+  /** @type {(groups: Set<ReducerGroup>, topic: string, reducers: ReducerTable) => ReducerGroup} */
+  static join(groups, topic, reducers) {
+    const known = [...groups].find((group) => group.#topic === topic && group.has(reducers));
+    const group = known ?? new ReducerGroup(groups, topic, reducers);
     group.#members += 1;
     return group;
   }
@@ -419,34 +417,27 @@ class ReducerGroup {
     if (this.#members === 0) this.#groups.delete(this);
   }
 
-  /** @type {(reduce: any) => void} Takes the new reducers of a hook that is alone. No other hook can join it then. */
-  offer(reduce) {
-    if (this.#members > 1 || this.has(reduce)) return;
-    this.#reduce = reduce;
+  /** @type {(reducers: ReducerTable) => void} Takes the new reducers of a hook that is alone. No other hook can join it then. */
+  offer(reducers) {
+    if (this.#members > 1 || this.has(reducers)) return;
+    this.#reducers = reducers;
     this.#groups.delete(this);
   }
 
-  /** @type {(reduce: any) => boolean} */
-  has(reduce) {
-    const own = this.#reduce;
-    if (!isTable(own) || !isTable(reduce)) return (own ?? null) === (reduce ?? null);
-    return Object.keys({ ...own, ...reduce }).every((name) => own[name] === reduce[name]);
+  /** @type {(reducers: ReducerTable) => boolean} */
+  has(reducers) {
+    const own = this.#reducers;
+    return Object.keys({ ...own, ...reducers }).every((name) => own[name] === reducers[name]);
   }
 
-  /** @returns {any} Reducers that call the group's latest ones. */
+  /** @returns {ReducerTable} Reducers that call the group's latest ones. */
   forwarders() {
-    if (!isTable(this.#reduce)) return this.#reduce && ((/** @type {any[]} */ ...args) => this.#reduce(...args));
     const forwarder =
       (/** @type {string} */ name) =>
       (/** @type {any[]} */ ...args) =>
-        this.#reduce[name](...args);
-    return Object.fromEntries(Object.keys(this.#reduce).map((name) => [name, forwarder(name)]));
+        this.#reducers[name](...args);
+    return Object.fromEntries(Object.keys(this.#reducers).map((name) => [name, forwarder(name)]));
   }
-}
-
-/** @type {(reduce: unknown) => boolean} */
-function isTable(reduce) {
-  return typeof reduce === "object" && reduce !== null;
 }
 
 /**
@@ -489,14 +480,13 @@ function useLast(list, count) {
 }
 
 /** @type {(client: any, topic: string, options: any) => any} Returns a shared state in the shape of a channel. */
-function follow(client, topic, { reduce, ...options }) {
-  const shared = client.follow(topic, reduce, options);
+function follow(client, topic, { reducers, ...options }) {
+  const shared = client.follow(topic, reducers, options);
   return {
     shared,
     call: shared.call,
     query: shared.query,
     callEphemeral: shared.callEphemeral,
-    ask: shared.change.bind(shared),
     unsubscribe: () => shared.close(),
   };
 }
@@ -523,15 +513,15 @@ class TopicBinding {
     /** @type {(name: string, data?: any, options?: object) => Promise<any>} */
     const call = async (name, data, options) => this.#write((channel, left) => channel.call(name, data, left), options);
     /** @type {typeof call} */
-    this.changeByName = async (name, data, options) => {
-      return this.#write(({ shared }, left) => shared.changeByName(name, data, left), options);
+    this.change = async (name, data, options) => {
+      return this.#write(({ shared }, left) => shared.change(name, data, left), options);
     };
     /** @type {typeof call} */
     const query = async (name, data, options) =>
       this.#write((channel, left) => channel.query(name, data, left), options);
     /** @type {(name: string, data?: any) => boolean} */
     const callEphemeral = (name, data) => this.channel?.callEphemeral(name, data) ?? false;
-    this.calls = { call, query, callEphemeral, callFleeting: callEphemeral };
+    this.calls = { call, query, callEphemeral };
     this.actions = {
       push: (/** @type {any} */ message) => this.#write((channel) => channel.push(message)),
       ask: (/** @type {any} */ message, /** @type {any} */ options) => {

@@ -85,11 +85,11 @@ export function openScript({ urls, transport, tokenFile, ...more }, report) {
       return me.ready;
     },
     async follow(topic) {
-      const list = client.follow(topic, add);
+      const list = client.follow(topic, { add, added: add });
       await list.ready;
       return {
         items: async () => list.state ?? null,
-        change: (item, timeout) => list.change(item, { timeout }),
+        change: (item, timeout) => list.change("add", item, { timeout }),
         end: async () => list.close(),
       };
     },

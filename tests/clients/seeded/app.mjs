@@ -1,4 +1,4 @@
-// The handlers of the stand-in cluster while it is an `App`, and what its cases share. Calls and events are `["name", data]`.
+// The handlers of the stand-in cluster for the channels of its `App`, and what its cases share. Calls and events are `["name", data]`.
 
 import { BOARD } from "./board.mjs";
 

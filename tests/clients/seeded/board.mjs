@@ -19,8 +19,9 @@ export function reduce(rows, change, { pending }) {
   return [...rows.filter(({ n }) => n !== change.n), ...(change.text ? [change] : [])].sort((one, other) => one.n - other.n);
 }
 
-/** The same for an `App`. Its call "add" leads to the change "set". The change "deleted" has no reducer, so a load brings it. */
+/** The call "add" leads to the change "set". The change "deleted" has no reducer here, so a load brings it. */
 export const REDUCERS = { add: reduce, set: reduce };
+export const ALL_REDUCERS = { ...REDUCERS, deleted: reduce };
 
 const textOf = (rows) => rows.map(({ n, text }) => `${n}=${text}`).join();
 
@@ -47,12 +48,12 @@ export class Board {
 
   /** Appends a row, or replaces row `n`. Publishes that: soon, late or never. Returns the answer. */
   change(text, n = (this.#now.version % EPOCH) + 1) {
-    if (text.endsWith("!")) return { error: "not this one", code: this.#cluster.isApp ? "loud" : undefined };
+    if (text.endsWith("!")) return { error: "not this one", code: "loud" };
     const [version, change] = [this.#now.version + 1, { n, text }];
     this.stored.set(text, (this.stored.get(text) ?? 0) + 1);
     this.#commit(version, reduce(this.#now.rows, change, { pending: false }));
     if (this.#dice.chance(0.85)) this.#clock.after(this.#dice.pick([0, 0, 40, 3000]), () => this.#publish({ version, change }));
-    return { message: JSON.stringify({ version, data: this.#cluster.isApp ? n : undefined }) };
+    return { message: JSON.stringify({ version, data: n }) };
   }
 
   /** Begins the list with so many rows. */
@@ -111,7 +112,7 @@ export class Board {
   #publish(message) {
     this.#seen = message.reset ? message.version : Math.max(this.#seen, message.version);
     const { change } = message;
-    const named = this.#cluster.isApp && change ? { change: [change.text ? "set" : "deleted", change] } : {};
+    const named = change ? { change: [change.text ? "set" : "deleted", change] } : {};
     this.#cluster.publish(BOARD, JSON.stringify({ ...message, ...named }));
     if (message.change) this.#planCheck();
   }

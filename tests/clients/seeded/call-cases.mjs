@@ -302,7 +302,7 @@ export const CALL_CASES = {
     world.cluster.publish(BOARD, '{"version":4,"change":["toString",1]}');
     await world.clock.pass(2000);
     assert.deepEqual([list.view.version, board.loads, errors], [3, 3, []]);
-    for (const wrong of [[reduce], { rows: 5 }, { onChange() {} }, "add"]) assert.throws(() => client.follow(BOARD, wrong), TypeError);
+    for (const wrong of [reduce, [reduce], { rows: 5 }, { onChange() {} }, "add"]) assert.throws(() => client.follow(BOARD, wrong), TypeError);
   },
 
   async "a change by name is kept across a reload, and shows there"(world) {

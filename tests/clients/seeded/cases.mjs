@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { Answering } from "../../../src/server/script/parts/answering.js";
 import { readArguments, run } from "../support/clients.mjs";
-import { BOARD, reduce } from "./board.mjs";
+import { ALL_REDUCERS, BOARD } from "./board.mjs";
 import { compile } from "./browser.mjs";
 import { CALL_CASES } from "./call-cases.mjs";
 import { DISPLAY_CASES } from "./display-cases.mjs";
@@ -112,15 +112,15 @@ const CASES = {
 
   async "a change that is written offline waits, also across a reload, and is stored once"(world) {
     const page = await world.open({ persist: "chat" });
-    const list = page.client.follow(BOARD, reduce);
+    const list = page.client.follow(BOARD, ALL_REDUCERS);
     await world.clock.pass(1000);
     world.line.set("down");
     await world.clock.pass(1000);
-    list.change("offline");
+    list.change("add", "offline");
     await world.clock.pass(200_000);
     assert.equal(JSON.stringify(list.state), '[{"text":"offline"}]');
     page.unload();
-    const again = (await world.open({ persist: "chat" }, page.tab)).client.follow(BOARD, reduce);
+    const again = (await world.open({ persist: "chat" }, page.tab)).client.follow(BOARD, ALL_REDUCERS);
     await world.clock.pass(200_000);
     world.line.set(null);
     await world.clock.pass(60_000);
@@ -149,7 +149,7 @@ const CASES = {
   async "a reload keeps the window and its rows, and a window can shrink"(world) {
     const { board } = world.cluster;
     for (const text of "abcdefg") board.change(text);
-    const list = (await world.open()).client.follow(BOARD, reduce, { rows: 2 });
+    const list = (await world.open()).client.follow(BOARD, ALL_REDUCERS, { rows: 2 });
     const shows = async (texts) => (await world.clock.pass(20_000), assert.equal(list.state.map(({ text }) => text).join(""), texts));
     await shows("fg");
     list.older();
@@ -169,7 +169,7 @@ const CASES = {
 
   async "a list without epochs is right after it was made again with any number of rows"(world) {
     const { board } = world.cluster;
-    const list = (await world.open()).client.follow(BOARD, reduce);
+    const list = (await world.open()).client.follow(BOARD, ALL_REDUCERS);
     for (const [turn, rows] of [3, 0, 3, 3, 5, 2].entries()) {
       board.restore(0, false);
       for (let row = 0; row < rows; row += 1) board.change(`${turn}.${row}`);
@@ -181,11 +181,11 @@ const CASES = {
   async "hooks of one topic share one copy, also offline"(world) {
     let views;
     const page = world.mount(({ useSharedState }, { hooks }) => {
-      views = [0, 1, 2].map((at) => useSharedState(at < hooks ? BOARD : null, reduce));
+      views = [0, 1, 2].map((at) => useSharedState(at < hooks ? BOARD : null, ALL_REDUCERS));
     });
     await page.render({ hooks: 2 });
     world.line.set("down");
-    views[0].change("pending");
+    views[0].change("add", "pending");
     await page.render({ hooks: 3 });
     assert.deepEqual(views.map(({ state }) => state === views[0].state && state[0].text), ["pending", "pending", "pending"]);
   },
@@ -278,7 +278,7 @@ const CASES = {
     const { client, errors } = await open();
     const heard = Array(300).fill(0);
     const channels = heard.map((_, at) => client.subscribe(BOARD, { history: at, onMessage: (text) => void (heard[at] += Number(text === "m")) }));
-    const states = [reduce, reduce, (rows, change, info) => reduce(rows, change, info)].map((reducer) => client.follow(BOARD, reducer));
+    const states = [ALL_REDUCERS, ALL_REDUCERS, { ...ALL_REDUCERS }].map((reducers) => client.follow(BOARD, reducers));
     channels[0].unsubscribe();
     for (const state of states) {
       cluster.board.change(`row ${clock.now}`);
@@ -390,7 +390,7 @@ const CASES = {
   async "a proxy's Retry-After for a state also holds the next connection back"({ open, clock, line }) {
     const { client, attempts } = await open();
     line.fault = "busy"; // The WebSocket stays open.
-    client.follow(BOARD, reduce);
+    client.follow(BOARD, ALL_REDUCERS);
     await clock.pass(1000);
     line.set("busy");
     await clock.pass(15_000);

@@ -1,5 +1,6 @@
 // A stand-in for a cluster in virtual time: the application of `channel-site`, as a client sees it.
-// `contract.mjs` holds it to a real node. With `isApp`, its channels have the handlers of `app.mjs`, and refusals have codes.
+// `contract.mjs` holds it to a real node. The board is a channel of an `App`, and with `isApp` all channels are.
+// Those have the handlers of `app.mjs`, and their refusals have codes.
 
 import { BANNED, handleCall, httpError, UNAVAILABLE } from "./app.mjs";
 import { Board, BOARD } from "./board.mjs";
@@ -242,7 +243,7 @@ export class Cluster {
   /** Answers a request. `client` gets `head`, `chunk` and `end`. Returns what aborts the request. */
   request({ method, query, cookie, body }, client) {
     const answer = (status, text = "", coded = undefined) => {
-      const { headers, body } = this.isApp && coded ? httpError(text, coded) : { headers: { "X-Atmosphere-error": text }, body: text };
+      const { headers, body } = this.#isOfApp(query.get("X-Exosphere-Channel")) && coded ? httpError(text, coded) : { headers: { "X-Atmosphere-error": text }, body: text };
       client.head(status, status >= 400 ? headers : {});
       client.chunk(body);
       client.end();
@@ -455,9 +456,9 @@ export class Cluster {
 
   /** An `App` emits each fleeting call as an event of the same name. */
   #passOn({ user }, { binary }) {
-    if (!this.isApp || binary === undefined) return [];
+    if (binary === undefined) return [];
     const [, topic, text] = /^t(.*)\n([^]*)$/.exec(Buffer.from(binary, "base64").toString("utf8", MAGIC_BYTES));
-    this.flit(topic, text, { principal: user });
+    if (this.#isOfApp(topic)) this.flit(topic, text, { principal: user });
     return [];
   }
 
@@ -465,7 +466,7 @@ export class Cluster {
   #accept(session, frame) {
     const envelope = frame.binary && Buffer.from(frame.binary, "base64").toString("utf8", MAGIC_BYTES);
     const topic = /^t(.*)\n/.exec(envelope)?.[1];
-    const queue = envelope?.startsWith("r") ? "requests" : (this.isApp && topic) || "pushes";
+    const queue = envelope?.startsWith("r") ? "requests" : (this.#isOfApp(topic) && topic) || "pushes";
     const isRaw = topic === undefined || !frame.id.startsWith("ask:");
     session.queues.add(queue, isRaw, () => this.#handle(session, frame, envelope));
   }
@@ -500,7 +501,7 @@ export class Cluster {
       return answer(() => ({ message: JSON.stringify(outcomes.map((outcome) => outcome())) }));
     }
     const [, topic, text] = envelope ? /^t(.*)\n([^]*)$/.exec(envelope) : [null, "/live", message];
-    const isCall = this.isApp && envelope !== undefined;
+    const isCall = this.#isOfApp(topic) && envelope !== undefined;
     if (isCall && !this.#tryBegin(session, id, topic, text)) return undefined;
     const handlerMs = this.slowHandlers.get(topic) ?? this.handlerMs;
     session.running += 1;
@@ -508,16 +509,12 @@ export class Cluster {
     session.running -= 1;
     if (isCall && this.#isFailing(topic)) return this.#refuse(session, { id, topic, text }, "try again", UNAVAILABLE);
     const refused = envelope && (await this.#admitPush(session, topic));
-    if (refused) return this.#refuse(session, { id, topic, text }, refused, this.#coded(BANNED));
+    if (refused) return this.#refuse(session, { id, topic, text }, refused, this.#coded(topic, BANNED));
+    this.runs.push({ text: isCall ? JSON.parse(text)[1] : text, key: id, session: session.id, knows: [...this.#sessions.keys()] });
     if (isCall) {
       const said = (topic === BOARD && this.#changed.get(id)) || handleCall(this, session, topic, text);
       if (topic === BOARD) this.#changed.set(id, said);
       return answer(() => said);
-    }
-    this.runs.push({ text: topic === BOARD ? JSON.parse(text) : text, key: id, session: session.id, knows: [...this.#sessions.keys()] });
-    if (topic === BOARD) {
-      if (!this.#changed.has(id)) this.#changed.set(id, this.board.change(JSON.parse(text)));
-      return answer(() => this.#changed.get(id));
     }
     this.handled.push({ user: session.user, session: session.id, topic, text });
     this.publish(topic, text);
@@ -534,9 +531,14 @@ export class Cluster {
     return this.isGuardFailing || this.failing.has(topic);
   }
 
+  /** @type {(topic: string | null | undefined) => boolean} */
+  #isOfApp(topic) {
+    return this.isApp || topic === BOARD;
+  }
+
   /** Raw routes give no codes. */
-  #coded(fields) {
-    return this.isApp ? fields : {};
+  #coded(topic, fields) {
+    return this.#isOfApp(topic) ? fields : {};
   }
 
   /** Returns why a stored push is refused, once the guard has decided. */
@@ -572,8 +574,8 @@ export class Cluster {
     if (name === "/live") return refuse("this is the path of the connection: use the client itself", { joined: true });
     if (topic === "@user/") return refuse("only a client that has signed in has a user");
     if (this.#identify(session.request) === undefined) return refuse("401 Unauthorized", { renew: true });
-    if (this.#isFailing(topic) && name !== "@me") return refuse("try again", { again: true, ...this.#coded({ code: UNAVAILABLE.code }) });
-    if (this.banned.has(`${session.user} ${topic}`)) return refuse("members only", this.#coded(BANNED));
+    if (this.#isFailing(topic) && name !== "@me") return refuse("try again", { again: true, ...this.#coded(topic, { code: UNAVAILABLE.code }) });
+    if (this.banned.has(`${session.user} ${topic}`)) return refuse("members only", this.#coded(topic, BANNED));
     const own = name === "@me" ? { readonly: "only the application sends to a user" } : {};
     if (before) return () => ({ topic: name, ...own, history: this.#page(topic, history, before) });
     const kept = !this.unkept.has(topic) || undefined;
@@ -585,7 +587,7 @@ export class Cluster {
       session.topics.add(topic);
       for (const frame of this.log(topic)) if (!isHad(frame)) this.#queue(session, { ...frame });
     }
-    const apart = (this.isApp && name !== "@me") || undefined;
+    const apart = (this.#isOfApp(topic) && name !== "@me") || undefined;
     const outcome = { topic: name, position: `p${from}`, kept, apart, ...own, name: name === "@me" ? topic : undefined };
     if (!history) return () => outcome;
     return () => {
@@ -609,7 +611,7 @@ export class Cluster {
   }
 
   #end(session, topic) {
-    if (this.#leave(session, topic)) this.#tell(session, { topic, error: "members only", ...this.#coded(BANNED) });
+    if (this.#leave(session, topic)) this.#tell(session, { topic, error: "members only", ...this.#coded(topic, BANNED) });
   }
 
   #tell(session, outcome) {

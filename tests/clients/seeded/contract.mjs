@@ -102,7 +102,7 @@ async function converse({ url, WebSocket, fetch, revoke, wait }) {
   await request({ ...polls, ...own, "X-Exosphere-Series": `${hello.series}.1` });
   await request({ ...polls, ...own, "X-Exosphere-Series": `${hello.series}.1` });
   await request({ ...own, user: "bob" }, post);
-  for (const asked of [{ "X-Exosphere-State": "none" }, { "X-Exosphere-State": 0 }, { "X-Exosphere-State": 0, user: "bob" }]) await request({ ...own, "X-Exosphere-Channel": "/project/a", ...asked });
+  for (const asked of [{ "X-Exosphere-State": "none" }, { "X-Exosphere-State": 0 }, { "X-Exosphere-State": 0, user: "bob" }]) await request({ ...own, "X-Exosphere-Channel": "/list/a", ...asked });
   await request({ "X-Atmosphere-Transport": "sse" });
   for (const who of [{}, { user: "ana" }]) await request({ ...who, "X-Atmosphere-Transport": "websocket" });
 

@@ -8,7 +8,7 @@
 // - once: a page gets each message once and in order, or a gap. A new tab beside an open one gets no old message.
 // - stranger: no page joins another cluster.
 
-import { BOARD, reduce } from "./board.mjs";
+import { ALL_REDUCERS, BOARD } from "./board.mjs";
 import { Browser } from "./browser.mjs";
 import { Clock, Dice } from "./clock.mjs";
 import { Cluster } from "./cluster.mjs";
@@ -168,7 +168,7 @@ export class Journey {
       onError: (error) => (error instanceof TypeError || error instanceof ReferenceError || error instanceof DOMException) && this.broken("recovery", error.stack),
     });
     page.room = page.client.subscribe(ROOM, reading(ROOM));
-    page.board = page.client.follow(BOARD, reduce, { onError() {} });
+    page.board = page.client.follow(BOARD, ALL_REDUCERS, { onError() {} });
     // A new tab is fresh if another page stays open while it loads.
     const ends = { "/live": cluster.log("/live").length, [ROOM]: cluster.log(ROOM).length };
     this.clock.after(50, () => (page.beginsAt = others.some(({ goneAt }) => !(goneAt >= page.loadedAt)) ? ends : {}));
@@ -216,10 +216,10 @@ export class Journey {
 
   #write(page, kind = this.dice.pick(["path", "channel", "change"])) {
     const text = `write ${this.#writes.length}`;
-    const write = { page, text, error: undefined, loadedAt: page.loadedAt, isUnnamed: page.isFirstVisit && page.knows === undefined };
+    const write = { page, kind, text, error: undefined, loadedAt: page.loadedAt, isUnnamed: page.isFirstVisit && page.knows === undefined };
     this.say(`  ${text} as a ${kind}`);
     this.#writes.push(write);
-    const sent = { path: () => page.client.push(text), channel: () => page.room.push(text), change: () => page.board.change(text) }[kind]();
+    const sent = { path: () => page.client.push(text), channel: () => page.room.push(text), change: () => page.board.change("add", text) }[kind]();
     sent.then(() => (write.isDone = true), (error) => (write.error = error.message));
     this.#expectTest(page);
     return write;
@@ -268,8 +268,10 @@ export class Journey {
 
   #checkWritten() {
     const { cluster, setup } = this;
-    const lastOfPage = new Map();
-    for (const { page, text, error, isDone, isUnnamed, loadedAt } of this.#writes) {
+    // Changes have a queue of their own, as the calls of each channel of an `App` do.
+    const lastChanges = new Map();
+    const lastPushes = new Map();
+    for (const { page, kind, text, error, isDone, isUnnamed, loadedAt } of this.#writes) {
       const runs = cluster.runs.filter((run) => run.text === text);
       const isShown = this.#shown.includes(page);
       // A restored page takes a moment to find its slot again.
@@ -283,6 +285,7 @@ export class Journey {
       const place = cluster.runs.indexOf(runs[0]);
       // Once another page has a push, it may be slower than the page that has written it.
       if (error?.includes("another page")) continue;
+      const lastOfPage = kind === "change" ? lastChanges : lastPushes;
       if (place < lastOfPage.get(page)) this.broken("written", `"${text}" is handled before an earlier one of its page`);
       lastOfPage.set(page, place);
     }

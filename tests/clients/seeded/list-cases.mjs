@@ -1,7 +1,7 @@
 // Known cases for the windows of long lists. `cases.mjs` runs them.
 
 import assert from "node:assert/strict";
-import { BOARD, reduce, WINDOW_ROWS } from "./board.mjs";
+import { ALL_REDUCERS, BOARD, reduce, WINDOW_ROWS } from "./board.mjs";
 import { Dice } from "./clock.mjs";
 
 /** Long enough for the check that finds a change which was never published. */
@@ -47,7 +47,7 @@ export const LIST_CASES = {
     };
     const write = async (count) => {
       for (let left = count; left > 0; left -= 1) {
-        list.change(`after ${version}`);
+        list.change("add", `after ${version}`);
         await clock.pass(1500);
         assert.equal(list.state.length, version);
       }
@@ -64,10 +64,10 @@ export const LIST_CASES = {
   async "the reducer of a call reports its error once, and the change is still made"({ open, clock }) {
     const { client } = await open();
     const errors = [];
-    const failing = (state, change, info) => (info.pending ? change.missing.field : reduce(state, change, info));
+    const failing = { add: (_, text) => text.missing.field, set: reduce };
     const list = client.follow(BOARD, failing, { onError: (error) => errors.push(error.name) });
     await clock.pass(1000);
-    for (const text of ["a", "b"]) list.change(text);
+    for (const text of ["a", "b"]) list.change("add", text);
     await clock.pass(1000);
     assert.deepEqual([errors, list.state.length], [["TypeError", "TypeError"], 2]);
   },
@@ -215,7 +215,7 @@ export const LIST_CASES = {
     world.cluster.board.fill(120);
     let views;
     const page = world.mount(({ useSharedState }, { rows }) => {
-      views = [useSharedState(BOARD, reduce, { rows: 1 }), useSharedState(rows === null ? null : BOARD, reduce, { rows: rows ?? undefined })];
+      views = [useSharedState(BOARD, ALL_REDUCERS, { rows: 1 }), useSharedState(rows === null ? null : BOARD, ALL_REDUCERS, { rows: rows ?? undefined })];
     });
     for (const [rows, shown] of [[null, 1], [undefined, 50], [80, 80], [10, 10], [null, 1]]) {
       await page.render({ rows });
@@ -262,5 +262,5 @@ async function openList({ open, clock, cluster: { board } }, count) {
     assert.equal(board.check(list.view, true, 1), null);
     return list.state.length;
   };
-  return { board, client, rest, follow: (rows) => client.follow(BOARD, reduce, { rows }) };
+  return { board, client, rest, follow: (rows) => client.follow(BOARD, ALL_REDUCERS, { rows }) };
 }

@@ -2,12 +2,12 @@
 //
 // A reader is one part of a page that follows a topic. It has `topic`, `history`, and callbacks that record what it gets.
 
-import { BOARD, reduce, REDUCERS, ROWS } from "./board.mjs";
+import { ALL_REDUCERS, BOARD, REDUCERS, ROWS } from "./board.mjs";
 
 export function plainPage({ loaded }, options, { isApp, onBoard }) {
   const client = loaded.connect("/live", options);
   const channels = new Map();
-  const board = onBoard && client.follow(BOARD, isApp ? REDUCERS : reduce, { onChange: onBoard, rows: ROWS });
+  const board = onBoard && client.follow(BOARD, isApp ? REDUCERS : ALL_REDUCERS, { onChange: onBoard, rows: ROWS });
   const add = (reader) => {
     const { on = {}, ...rest } = reader.options;
     const channel = client.subscribe(reader.topic, rest);
@@ -46,7 +46,7 @@ export function reactPage({ loaded, element }, options, { isApp, isStrict, onMou
   }
 
   function Shared() {
-    const view = (board = loaded.useSharedState(BOARD, isApp ? REDUCERS : reduce, { rows: ROWS }));
+    const view = (board = loaded.useSharedState(BOARD, isApp ? REDUCERS : ALL_REDUCERS, { rows: ROWS }));
     useEffect(() => onBoard(view), [view.state, view.status, view.version, view.hasOlder]);
     return null;
   }

@@ -1,17 +1,17 @@
 // Known cases of what pages save, and of what becomes of it when they close.
 
 import assert from "node:assert/strict";
-import { BOARD, reduce } from "./board.mjs";
+import { ALL_REDUCERS, BOARD } from "./board.mjs";
 
 const SAVED = { persist: "chat" };
 
 export const SAVING = {
   async "changes that are written into a tunnel are saved once, in order"({ open, clock, cluster, line }) {
-    const list = (await open()).client.follow(BOARD, reduce);
+    const list = (await open()).client.follow(BOARD, ALL_REDUCERS);
     await clock.pass(1000);
     line.set("dead");
     const versions = [];
-    for (const text of ["a", "b", "c"]) await (list.change(text).then(({ version }) => versions.push(version)), clock.pass(3000));
+    for (const text of ["a", "b", "c"]) await (list.change("add", text).then(({ version }) => versions.push(version)), clock.pass(3000));
     await clock.pass(210_000);
     line.set(null);
     await clock.pass(6000);

@@ -197,8 +197,7 @@ export class Story {
     const board = tab.app.board();
     if (!board) return;
     const text = `${tab.user || "guest"} ${this.steps.length}${this.dice.chance(0.15) ? "!" : ""}`;
-    const changed = this.setup.isApp ? board.change("add", text) : board.change(text);
-    changed.catch(() => {});
+    board.change("add", text).catch(() => {});
   }
 
   #subscribe(tab, topic, history) {

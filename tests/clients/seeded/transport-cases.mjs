@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { watch } from "./app.mjs";
-import { BOARD, reduce, REDUCERS } from "./board.mjs";
+import { ALL_REDUCERS, BOARD, REDUCERS } from "./board.mjs";
 
 const LONG = "x".repeat(1_048_000);
 
@@ -86,7 +86,7 @@ export const ON_EACH_TRANSPORT = {
       messages: () => [1, 2].forEach(() => cluster.publish("/live", LONG)),
       backlog: () => Array.from({ length: 500 }, () => cluster.publish("/live", LONG.slice(0, 4000))),
       push: () => client.push(LONG),
-      state: () => client.follow(BOARD, reduce).ready,
+      state: () => client.follow(BOARD, ALL_REDUCERS).ready,
     };
     for (const [name, begin] of Object.entries(transfers)) {
       Object.assign(line.sent, { up: 0, down: 0 });
@@ -204,7 +204,7 @@ export const ON_EACH_TRANSPORT = {
 
   async "each request outlasts an expired token, a sign-in page and the death of its node"({ open, clock, cluster, line }) {
     cluster.setNodes(["http://site:2"]);
-    const uses = { history: (client) => client.history(), state: (client) => client.follow(BOARD, reduce).ready, push: (client) => client.push("m") };
+    const uses = { history: (client) => client.history(), state: (client) => client.follow(BOARD, ALL_REDUCERS).ready, push: (client) => client.push("m") };
     for (const [name, use] of Object.entries(uses)) {
       for (const fault of ["expiry", "redirect", "portal", "down"]) {
         line.hosts = {};
@@ -247,7 +247,7 @@ export const ON_EACH_TRANSPORT = {
     const serve = cluster.request.bind(cluster);
     cluster.request = (request, to) => (request.query.has("X-Exosphere-State") ? () => {} : serve(request, to));
     const errors = [];
-    const list = client.follow(BOARD, reduce, { onError: (error) => errors.push(error) });
+    const list = client.follow(BOARD, ALL_REDUCERS, { onError: (error) => errors.push(error) });
     await clock.pass(26_000);
     assert.deepEqual([client.state, hellos.length, list.view.status, errors.length], ["connected", 1, "loading", 1]);
     assert.match(list.view.error.message, /cannot be loaded: no answer/);

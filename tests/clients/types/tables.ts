@@ -1,7 +1,7 @@
 // A table makes a wrong name, field or answer a compile error. Only the compiler reads this file, in `npm run check`.
 
 import { connect, Refusal } from "exosphere";
-import type { Channel, Client, Incoming, LiveState, Person, Reducers, SharedState } from "exosphere";
+import type { Channel, Client, Incoming, LiveState, Person, Reducers } from "exosphere";
 import { useChannel, useSharedState, type UsedChannel } from "exosphere/react";
 
 type Task = { id: number; title: string };
@@ -23,7 +23,7 @@ is<null>()(await project.call("ping"));
 is<Task[]>()(await project.call("search"));
 project.call("search", "a");
 project.call("ping", null, { timeout: 1 });
-is<boolean>()(project.callFleeting("ping"));
+is<boolean>()(project.callEphemeral("ping"));
 // @ts-expect-error There is no such call.
 project.call("ad", { title: "a" });
 // @ts-expect-error An event is no call.
@@ -37,9 +37,9 @@ project.call("ping", { timeout: 1 });
 // @ts-expect-error The answer is a number.
 (await project.call("add", { title: "a" })).length;
 // @ts-expect-error There is no such call.
-project.callFleeting("pong");
+project.callEphemeral("pong");
 // @ts-expect-error The title is a string.
-project.callFleeting("add", { title: 1 });
+project.callEphemeral("add", { title: 1 });
 
 // Events.
 const titles: string[] = [];
@@ -87,9 +87,10 @@ client.follow<Task[], Project>("/project/7", { remove: (tasks: Task[]) => tasks 
 client.follow<Task[], Project>("/project/7", { removed: (_tasks, id) => id });
 // @ts-expect-error The pending call lacks the event's field.
 client.follow<Task[], Project>("/project/7", { rename: (tasks, { by }) => (by ? tasks : []) });
-// @ts-expect-error A change by name needs a table of reducers, which may be empty.
 client.follow<Task[], Project>("/project/7").change("ping");
 client.follow<Task[], Project>("/project/7", {}).change("ping");
+// @ts-expect-error Each reducer needs a name.
+client.follow<Task[], Project>("/project/7", (tasks: Task[]) => tasks);
 
 // Hooks.
 const used: UsedChannel<Project> = useChannel<Project>("/project/7", { on: { added: (task) => is<Task>()(task) } });
@@ -97,11 +98,11 @@ is<number>()(await used.call("add", { title: "a" }));
 for (const event of used.events) if (event.name === "removed") is<number>()(event.data);
 const shared = useSharedState<Task[], Project>("/project/7", { added: (tasks, task) => [...tasks, task] }, { rows: 5, on: { removed: (id) => is<number>()(id) } });
 is<number>()((await shared.change("add", { title: "a" }, { key: "k" })).data);
-shared.callFleeting("ping");
+shared.callEphemeral("ping");
 // @ts-expect-error There is no such event.
 useChannel<Project>("/project/7", { on: { ad() {} } });
 // @ts-expect-error There is no such call.
-used.callFleeting("pong");
+used.callEphemeral("pong");
 // @ts-expect-error There is no such event.
 useSharedState<Task[], Project>("/project/7", reducers, { on: { add() {} } });
 // @ts-expect-error There is no such field.
@@ -110,7 +111,7 @@ shared.change("add", { titel: "a" });
 // Without a table, all is loosely typed.
 const loose = client.subscribe("/project/7");
 (await loose.call("anything", { at: "all" }, { timeout: 1 })).field;
-loose.callFleeting("anything");
+loose.callEphemeral("anything");
 loose.on("anything", ({ field }, { id }) => [field, id]);
 (await loose.history()).events[0].data.field;
 (await client.follow("/project/7", { added: (tasks, task) => [...tasks, task] }).change("add", 1)).data.field;
@@ -122,8 +123,8 @@ useSharedState("/project/7", { added: (tasks, task) => [...tasks, task] }, { on:
 await loose.call("add").catch((error) => error instanceof Refusal && is<string | undefined>()(error.code));
 
 // The types of raw routes fit each other as before.
-declare const raw: { client: Client<Task>; channel: Channel<Task>; state: SharedState<Task[], Task>; used: UsedChannel<Task, Task> };
-export const wider: { client: Client<unknown>; channel: Channel<{ id: number }>; state: SharedState<unknown, { id: number }>; used: UsedChannel<unknown, Task> } = raw;
+declare const raw: { client: Client<Task>; channel: Channel<Task>; used: UsedChannel<Task, Task> };
+export const wider: { client: Client<unknown>; channel: Channel<{ id: number }>; used: UsedChannel<unknown, Task> } = raw;
 export const untyped: Channel<any, any>[] = [raw.channel, project, loose];
 export const either: Channel<Task | Incoming> = raw.channel;
 export function open<Message>(onMessage: (message: Message) => void): Channel<Message> {

@@ -128,7 +128,6 @@ export class Channels {
         return runQuery(postman, { topic: name, name: query, data }, options);
       },
       callEphemeral,
-      callFleeting: callEphemeral,
       on: (/** @type {string} */ event, /** @type {Function} */ callback) => listener.events.add(event, callback),
       answer: (/** @type {string} */ question, /** @type {any} */ run) => {
         if (name !== "@me") throw new TypeError(`only the channel "@me" gets questions, not "${name}"`);

@@ -122,11 +122,9 @@ export function writeCall(name, data, key) {
   return JSON.stringify([name, data, { key }]);
 }
 
-/** @type {(text: string, until: number) => string} Adds a deadline to a call. Returns any other text as it is. */
-export function addDeadline(text, until) {
-  const elements = parseOrText(text);
-  const call = eventOf(elements);
-  return call === null ? text : JSON.stringify([call.name, call.data, ...elements.slice(2), { until }]);
+/** @type {(call: string, until: number) => string} Adds a deadline to the text of a call. */
+export function addDeadline(call, until) {
+  return JSON.stringify([...JSON.parse(call), { until }]);
 }
 
 /**

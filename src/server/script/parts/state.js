@@ -1,6 +1,6 @@
 // Shared state: connects a copy to its channel, its loads and its followers.
 
-import { Deferred, isObject, now, parseOrText } from "./common.js";
+import { Deferred, now, parseOrText } from "./common.js";
 import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
 import { ConnectionError, isMissingChannel, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, writeCall } from "./events.js";
@@ -52,11 +52,11 @@ export class FollowedStates {
   /**
    * Adds a follower of a topic's state.
    * A hook passes `kind`, which identifies its reducers: those are other functions in each render. It calls `wantRows` when
-   * a render has other `rows`, and `changeByName` because it follows without reducers while its component is hidden.
+   * a render has other `rows`.
    * @param {string} topic
    * @param {any} reducers
    * @param {import("../exosphere.js").StateOptions<any> & { kind?: unknown }} options
-   * @returns {Omit<import("../exosphere.js").SharedState<any, any>, "change"> & Record<"change" | "changeByName" | "wantRows", Function>}
+   * @returns {import("../exosphere.js").LiveState<any> & { wantRows: Function }}
    */
   follow(topic, reducers, options) {
     const { kind = reducers, rows = PAGE_ROWS } = options;
@@ -70,7 +70,6 @@ export class FollowedStates {
     const isOpen = () => followed.followers.has(follower);
     /** @type {View} */
     const closed = { ...UNLOADED, status: "closed" };
-    const changeByName = followed.changeByName.bind(followed);
     this.#all.add(followed);
     followed.add(follower);
     return {
@@ -81,12 +80,10 @@ export class FollowedStates {
       get state() {
         return isOpen() ? followed.view.state : undefined;
       },
-      change: isObject(reducers) ? changeByName : followed.change.bind(followed),
-      changeByName,
+      change: followed.change.bind(followed),
       call: followed.call.bind(followed),
       query: followed.query.bind(followed),
       callEphemeral: followed.callEphemeral.bind(followed),
-      callFleeting: followed.callEphemeral.bind(followed),
       on: (name, listener) => events.add(name, listener),
       older: (count) => (isOpen() ? followed.older(demand, rowsOf(count)) : Promise.resolve()),
       shrink: (count) => void (isOpen() && followed.shrink(demand, rowsOf(count))),
@@ -239,21 +236,15 @@ class FollowedState {
     else this.#fit(kept);
   }
 
-  /** @type {(change: any, options?: CallOptions) => Promise<any>} */
-  async change(change, options) {
+  /** @type {(name: string, data?: any, options?: CallOptions) => Promise<any>} */
+  async change(name, data, options) {
+    const call = writeCall(name, data, options?.key);
     if (this.#end?.error) throw this.#end.error;
-    if (change === undefined) throw new TypeError("a change must be JSON");
-    const answering = this.#channel.ask(JSON.stringify(change), options);
+    const answering = this.#channel.ask(call, options);
     // Copies with other reducers show the change, too.
     this.#postman.emit("onOwnChange", this.topic);
-    const answer = parseOrText(await answering);
+    const answer = parseOrText(await answering) ?? null;
     await this.#map.untilShown();
-    return answer;
-  }
-
-  /** @type {(name: string, data?: any, options?: CallOptions) => Promise<any>} */
-  async changeByName(name, data, options) {
-    const answer = (await this.change(JSON.parse(writeCall(name, data, options?.key)), options)) ?? null;
     if (Number.isSafeInteger(answer?.version)) return answer;
     // The handler has changed nothing. The copy may not be loaded yet.
     return { version: Math.max(0, this.#copy.version), data: answer };

@@ -25,7 +25,7 @@ const PAGE = `
   function Hooks({ user }) {
     const client = (window.client = useClient());
     const inbox = useChannel("@me", { history: 5 }).messages[0];
-    const data = { inbox, presence: usePresence("/project/b"), state: useSharedState("/project/a").state, session: client?.session };
+    const data = { inbox, presence: usePresence("/project/b"), state: useSharedState("/list/a").state, session: client?.session };
     // Each object belongs to the user who was shown it first.
     for (const [name, value] of Object.entries(data)) {
       if (value && !owners.has(value)) owners.set(value, user);

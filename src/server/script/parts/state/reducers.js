@@ -1,4 +1,4 @@
-// The reducers of a shared state: a table by name, or one function for a raw route.
+// The reducers of a shared state, by the name of their call or event.
 
 import { isObject } from "../common.js";
 import { formsOf } from "../events.js";
@@ -12,7 +12,6 @@ export class MissingReducer extends Error {}
  * @returns {import("../../exosphere.js").Reducer<any, any>}
  */
 export function reducerOf(reducers) {
-  if (typeof reducers === "function") return reducers;
   const table = reducers || {};
   checkTable(table);
   return (state, change, info) => {
