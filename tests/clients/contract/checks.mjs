@@ -36,7 +36,7 @@ export const REQUESTS = [
 
 /** Stores a list, and publishes its last item as a change. Returns that message. */
 export async function commit(scene, topic, items) {
-  const change = JSON.stringify({ version: items.length, change: items.at(-1) });
+  const change = JSON.stringify({ version: items.length, change: ["added", items.at(-1)] });
   scene.store(topic, items);
   await scene.publish(topic, change);
   return change;

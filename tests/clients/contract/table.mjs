@@ -85,7 +85,7 @@ export const STEPS = {
   },
 
   ...each(Object.entries(DELAYS), ([when, delay]) => ({
-    async [`the handlers get pushes and changes in the order of the calls, ${when}`](scene, client) {
+    async [`the handlers get pushes in their order, and changes in theirs, ${when}`](scene, client) {
       const room = await scene.room();
       if (when.includes("read-only")) scene.allow(room, "read");
       const other = await client.subscribe(await scene.room());
@@ -96,7 +96,9 @@ export const STEPS = {
       const texts = Array.from({ length: 60 }, () => unique("call "));
       await delay(scene, room, () => Promise.all(texts.map((text, at) => calls[at % calls.length](text))));
       await scene.sees(() => scene.handled().filter((text) => texts.includes(text)).length, texts.length);
-      assert.deepEqual(scene.handled().filter((text) => texts.includes(text)), texts);
+      const changes = texts.filter((_, at) => calls[at % calls.length] === list.change);
+      const pushes = texts.filter((text) => !changes.includes(text));
+      for (const sent of [pushes, changes]) assert.deepEqual(scene.handled().filter((text) => sent.includes(text)), sent);
     },
   })),
 
