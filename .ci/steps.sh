@@ -70,9 +70,6 @@ check_parts() {
     done
 }
 
-# The releases from which the upgrade check starts, the oldest first: 0.2.0 and 0.2.1.
-RELEASED=(f73b5736 0c105a58)
-
 # The tests of `tests/whole` that take `FIRST` and `SEEDS`.
 WHOLE_RUNS=(absences::nothing apart:: channels::rights deploys::ready deploys::stops::each honest::nodes keys::
     licensed::a_customer maps:: nodes_agree ordinary:: pushes::each silence::nodes_that_start transports::every)

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs licensed nodes of a released commit next to those of the current source. `tests/upgrade.sh` calls this.
+# Runs licensed nodes of the last release next to those of the current source. `tests/upgrade.sh` calls this.
 #
 #     bash tests/upgrade-licensed.sh OLD_CHAT NEW_CHAT LICENSE_TOOL
 #
@@ -49,15 +49,9 @@ answers() {
     [[ -n $url ]] && answer=$(curl -si --noproxy '*' --max-time 5 "$url/healthz") && [[ $answer == HTTP/1.1\ $2 ]]
 }
 
-# Released nodes print their address only once they have a seat.
-old_serves() {
-    grep -qs '^listening' "$1.out"
-}
-
-# The oldest versions word it as Atmosphere does.
 is_refused() {
     local status=0
-    eventually grep -Eqs '^chat: (all 2 licensed nodes are running|Maximum Licenced Satellite 2)' "$1.log"
+    eventually grep -qs '^chat: all 2 licensed nodes are running' "$1.log"
     wait "${pids[$1]}" || status=$?
     ((status == 3))
 }
@@ -67,7 +61,7 @@ is_refused() {
 
 echo "old and new nodes share the seats of a new licence, and no spare seat"
 start old1 "$old" --license two
-eventually old_serves old1
+eventually answers old1 '200*'
 start new1 "$new"
 eventually answers new1 '200*'
 start extra-old "$old"

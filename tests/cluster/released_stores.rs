@@ -124,6 +124,25 @@ async fn the_store_of_0c105a58_has_its_inbox_its_stream_and_the_position_of_its_
     find_inbox_stream_and_reader("0c105a58").await;
 }
 
+/// Method: the same program wrote this store.
+#[tokio::test]
+async fn the_store_of_19532933_has_its_inbox_its_stream_and_the_position_of_its_reader() {
+    find_inbox_stream_and_reader("19532933").await;
+}
+
+/// Method: one of two nodes wrote this store. It set and removed keys of two maps, saw its peer die, and died too.
+#[tokio::test]
+async fn the_store_of_19532933_has_its_maps_and_its_missing_member() {
+    let place = Place::new("store-19532933-maps");
+    let node = open("19532933-maps", &place, |builder| builder).await;
+
+    let stock = node.topic("/stock").unwrap().map::<u64>().entries().await.unwrap();
+    assert_eq!(stock, [("large".to_owned(), u64::MAX), ("soup".to_owned(), 2)].into());
+    let names = node.topic("/names").unwrap().map::<String>().entries().await.unwrap();
+    assert_eq!(names, [("tisch/\u{e4}".to_owned(), "\u{1f600}".to_owned())].into());
+    assert_eq!(node.missing_members().len(), 1);
+}
+
 async fn find_inbox_stream_and_reader(commit: &str) {
     let place = Place::new(&format!("store-{commit}"));
     let history = History { kept_for: Duration::MAX, ..History::default() };

@@ -1,4 +1,4 @@
-//! This version works with the database that a released version wrote, and with that version's application.
+//! This version works with the databases that released versions wrote, and with their application.
 
 use std::cell::Cell;
 
@@ -13,24 +13,42 @@ use crate::{
     support::{Chat, Place, TIMEOUT, reserved_addr, until, within},
 };
 
-const DATABASE: &str = include_str!("../../released/databases/0c105a58.sql");
+const OF_0_2_1: &str = include_str!("../../released/databases/0c105a58.sql");
+const OF_0_2_2: &str = include_str!("../../released/databases/19532933.sql");
 
 /// The key with which a guest added "milk".
 const KEY: &str = "5c1d0a52-7b39-4e68-9f04-2a6be8d3c171";
 
 const SAID: Event<String> = Event::new("said");
 
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_database_of_0c105a58_works_with_and_without_install() {
+    check_database(OF_0_2_1).await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_database_of_19532933_works_with_and_without_install() {
+    check_database(OF_0_2_2).await;
+}
+
 /// Goal: an application works after an upgrade, whether `install` or its own migrations own the schema.
 ///
 /// Method: the released `orders.rs` runs with today's library, each time on a new copy of the database. That has the
 /// items "milk" and "tea" with the outcomes of their calls, an event in its outbox, and the role `backend`.
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn the_database_of_0c105a58_works_with_and_without_install() {
+async fn check_database(dump: &str) {
     for options in [&[][..], &["install"]] {
         println!("options: {options:?}");
         let server = Postgres::start().await;
-        server.answers().await.batch_execute(DATABASE).await.unwrap();
+        server.answers().await.batch_execute(dump).await.unwrap();
+        // The outcomes of calls expire, and this test must not.
+        server
+            .answers()
+            .await
+            .batch_execute("UPDATE exosphere.calls SET at = now()")
+            .await
+            .unwrap();
         let place = Place::new("released-database");
         let (_orders, guest) = start_orders(&server, &place, options).await;
 
@@ -68,14 +86,14 @@ async fn start_orders(server: &Postgres, place: &Place, options: &[&str]) -> (Ch
 
 /// Goal: while a database is updated and its nodes are replaced, old nodes go on, and can start again.
 ///
-/// Method: `tests/upgrade.sh` names the program of 0.2.1 in `RELEASED_ORDERS`. Otherwise today's stands in for it.
+/// Method: `tests/upgrade.sh` names the program of 0.2.2 in `RELEASED_ORDERS`. Otherwise today's stands in for it.
 #[tokio::test]
 #[ignore = "full tier: other software"]
 async fn nodes_of_both_versions_serve_one_database_through_its_update() {
     let new = env!("CARGO_BIN_EXE_released-orders");
     let old = std::env::var("RELEASED_ORDERS").unwrap_or_else(|_| new.to_owned());
     let server = Postgres::start().await;
-    server.answers().await.batch_execute(DATABASE).await.unwrap();
+    server.answers().await.batch_execute(OF_0_2_2).await.unwrap();
     let place = Place::new("released-nodes");
     let addresses = [reserved_addr(), reserved_addr()];
     let start = async |program: &str, at: usize, options: &[&str]| {

@@ -1,4 +1,4 @@
-// Upgrades three nodes one by one, rolls them back, and upgrades them again. New nodes write to a map meanwhile, and must
+// Upgrades three nodes one by one, rolls them back, and upgrades them again. All nodes write to a map meanwhile, and must
 // always end with all of its entries, and with none that was removed. `tests/upgrade.sh` runs this.
 //
 //   node drivers/script/upgrade-maps.mjs OLD_PROGRAM NEW_PROGRAM
@@ -36,11 +36,10 @@ async function startAll(program) {
 async function replace(index, program, { losesStore = false } = {}) {
   await nodes[index].drain();
   if (losesStore) rmSync(join(home, `store-${index}`), { recursive: true });
-  nodes[index] = { ...(await startApp(program, index)), isNew: program === newProgram };
+  nodes[index] = await startApp(program, index);
   await formCluster(nodes);
-  const newNodes = nodes.filter((node) => node.isNew);
-  for (const node of newNodes) await hasMap(node).then(() => write(node));
-  for (const node of newNodes) await hasMap(node);
+  for (const node of nodes) await hasMap(node).then(() => write(node));
+  for (const node of nodes) await hasMap(node);
 }
 
 function hasMap({ url }) {
