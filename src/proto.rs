@@ -128,8 +128,10 @@ pub use replica::{Change, Replica};
 #[cfg(feature = "node")]
 pub(crate) use replication::sync_state::startup::{Search, Stage};
 pub use replication::{
+    doubts::Doubt,
     journal::{Tail, TailLimits},
     peer::Lane,
+    record_key::{ReaderKey, RecordKey, TimerKey},
     recorder::{Recorded, Work},
     records::{Record, Records},
     snapshot::Snapshot,
@@ -141,15 +143,15 @@ pub(crate) use sessions::audience::Identity;
 pub(crate) use sessions::close::call_error::{CallError, FailedCall, FailureKind};
 #[cfg(feature = "socketio")]
 pub(crate) use sessions::offsets::{Offsets, in_order};
-pub(crate) use sessions::recheck::Recheck;
 pub(crate) use sessions::shown::ShownBy;
 pub use sessions::{
     attributes::{Attribute, Attributes},
     audience::{Audience, AudienceKey, Person},
     choice::Choice,
     close::{Close, CloseCode},
-    dismissal::{Dismissal, Dismissed},
+    dismissal::{Dismissal, Dismissed, UserDismissal},
     pace::Pace,
+    recheck::Recheck,
     session::{
         CloseReason, Closed, Detachment, Holder, Membership, Presence, Released, SessionRecord,
         SessionState, Stamp,

@@ -14,7 +14,7 @@ use crate::{
     hub::{Call, CurrentCall, Denial, RefusalCause, RefusedClient, send_push_failure},
     id::{PushKey, TopicName},
     message::{Message, Refusal, event::Named, refusal::code},
-    proto::{BegunPush, CallError, CallOutcome, CloseCode, FailureKind},
+    proto::{BegunPush, CallError, CallOutcome, CloseCode, FailureKind, wire::marks::CallMark},
     report::FailedCallReport,
 };
 
@@ -77,9 +77,11 @@ impl Connection {
                     core.conclude_push(id, key, CallOutcome::answer(answer), now);
                 }
                 Err(refusal) if is_awaited => {
-                    let temporary = key.temporary_failure_key().filter(|_| refusal.is_temporary());
-                    for marker in key.failed().into_iter().chain(temporary) {
-                        core.note_push(id, &marker, now);
+                    if let Some(event) = key.event_id() {
+                        core.note_push(id, &CallMark::Failed(event).key(), now);
+                        if refusal.is_temporary() {
+                            core.note_push(id, &CallMark::FailedForNow(event).key(), now);
+                        }
                     }
                     core.conclude_push(id, key, CallOutcome::refusal(refusal.encode()), now);
                 }

@@ -102,6 +102,11 @@ impl Principal {
         self.claims = Some(Arc::new(json));
     }
 
+    /// Returns the same user without the claims and the expiry of one sign-in.
+    pub(crate) fn name_only(&self) -> Self {
+        Self { name: Arc::clone(&self.name), end_millis: None, claims: None }
+    }
+
     /// Takes the claims of an earlier record of the same session, if this one has none. In an old store, a
     /// session that was taken over has lost its claims.
     pub(crate) fn inherit_claims(&mut self, earlier: &Self) {

@@ -10,14 +10,11 @@
 //! pushes.
 //!
 //! A Socket.IO event that the client may retry is also a question, with the key `event:` and an id. The
-//! number in the id is the attempt, because a handler that fails gets the event again. The session records a
-//! failed attempt under the key `failed:` and the id, and also under `retry:` if the failure is temporary.
+//! number in the id is the attempt, because a handler that fails gets the event again.
 
 use super::{Cause, PushKey, SessionId, TopicName, push_key::counted};
 
 const EVENT: &str = "event:";
-const FAILED: &str = "failed:";
-const RETRY: &str = "retry:";
 const QUESTION: &str = "question:";
 const ANSWER: &str = "answer:";
 const REFUSAL: &str = "refusal:";
@@ -52,7 +49,7 @@ impl PushKey {
 
     /// Returns whether this is an [event](Self::event) that its client may send again.
     pub(crate) fn is_event(&self) -> bool {
-        matches!(self, Self::Named(name) if id_after(EVENT, name).is_some())
+        self.event_id().is_some()
     }
 
     /// Returns whether this is a counted key or that of a question, with a run id that its client has drawn at random.
@@ -75,17 +72,10 @@ impl PushKey {
         Self::Named(format!("{EVENT}{id:016x}.{attempt}").into())
     }
 
-    /// Returns the key that a session records if the handler fails for this push. `None` unless the push is
-    /// an event that the client may retry.
-    pub(crate) fn failed(&self) -> Option<Self> {
+    /// Returns the id and the attempt of an [event](Self::event), as its key has them.
+    pub(crate) fn event_id(&self) -> Option<&str> {
         let Self::Named(name) = self else { return None };
-        id_after(EVENT, name).map(|id| Self::Named(format!("{FAILED}{id}").into()))
-    }
-
-    /// Returns the key that a session records as well if that failure is temporary.
-    pub(crate) fn temporary_failure_key(&self) -> Option<Self> {
-        let Self::Named(name) = self else { return None };
-        id_after(EVENT, name).map(|id| Self::Named(format!("{RETRY}{id}").into()))
+        id_after(EVENT, name)
     }
 
     /// Returns the text of this key. For a Socket.IO event, the attempt number is left out, so that all retries
@@ -229,9 +219,9 @@ mod tests {
         assert!(first.is_question() && first.answered().is_none());
         assert_eq!(first.lasting(), second.lasting());
         assert_ne!(first.lasting(), PushKey::event(0xac, 1).lasting());
-        assert_ne!(first.failed(), second.failed());
+        assert_ne!(first.event_id(), second.event_id());
         let push = PushKey::Counted { epoch: 0xab, number: 7 };
-        assert_eq!((push.failed(), push.lasting()), (None, push.to_string()));
+        assert_eq!((push.event_id(), push.lasting()), (None, push.to_string()));
     }
 
     #[test]

@@ -52,20 +52,16 @@ mod takeover;
 mod tests;
 mod timers;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::{
-    Accounting, AttachmentKey, Change, Choice, CloseReason, Detachment, Dismissal, Op, Recipients,
+    Accounting, AttachmentKey, Change, Choice, CloseReason, Detachment, Op, Recipients, RecordKey,
     Replica, SessionRecord, Time, TopicKey, View, What,
     duties::{exclusives::Exclusives, schedules::Schedules, sweep_timer::SweepTimer},
     explain::flight_recorder::{FlightRecorder, SessionEvent},
     limits::{CoreLimits, Refused, check_message},
-    log::entry::GAP_KEY,
     membership::{
         hold::{HeldQueues, Hold},
         records::MemberRecords,
@@ -76,21 +72,16 @@ use super::{
     },
     readers::{attachments::Attachments, large_topics::LargeTopics, subscriptions::Subscriptions},
     replication::{
-        dependencies::Dependencies,
-        disk::Disk,
-        peer::Lane,
-        peers::Peers,
-        records::{DISMISSAL, MEMBER, SCHEDULE, SUBSCRIPTION},
-        sync_state::SyncState,
+        dependencies::Dependencies, disk::Disk, peer::Lane, peers::Peers, sync_state::SyncState,
         uptime::PRECISION,
     },
     sessions::{audience::Audiences, orphans::Orphans},
     time::Calendar,
     tools::deadlines::Deadlines,
-    wire::Encoded,
+    wire::{Encoded, marks::OwnKey},
 };
 use crate::{
-    id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
+    id::{Cause, MessageId, NodeId, SessionId, TopicName},
     message::Message,
 };
 use outputs::Queues;
@@ -271,7 +262,7 @@ impl Core {
     /// Records that messages for a topic were lost before they came to this cluster. Each reader of the topic
     /// gets a gap at this place. A gap that was recorded with the same key, on any node, counts once.
     ///
-    /// The gap is stored as a message without recipients, whose idempotency key starts with `GAP_KEY`.
+    /// The gap is stored as a message without recipients, whose idempotency key marks it as a gap.
     ///
     /// # Errors
     ///
@@ -282,9 +273,8 @@ impl Core {
         key: &str,
         now: Instant,
     ) -> Result<MessageId, Refused> {
-        let cause = Cause::published(PushKey::Named(format!("{GAP_KEY}{key}").into()));
         let message = Message::text("messages were lost before they came to this topic");
-        self.publish_because(topic, Recipients::only([]), message, Some(cause), now)
+        self.publish_because(topic, Recipients::only([]), message, Some(OwnKey::gap(key)), now)
     }
 
     /// Sends a message to one session, wherever it is.
@@ -527,8 +517,8 @@ impl Core {
             Change::Outcome(session) => self.handle_outcome(session),
             Change::Pushed { session, key } => self.handle_push_accepted(session, &key, now),
             Change::RunEnded(session) => self.advance_wait(session, now),
-            Change::Rechecked { record } => self.handle_recheck(&record, now),
-            Change::RecordSet(name) => self.handle_record(&name, now),
+            Change::Rechecked(recheck) => self.handle_recheck(recheck, now),
+            Change::RecordSet(key) => self.handle_record(&key, now),
             Change::Resumed(topic) => self.handle_resumed(&topic, now),
             Change::RetiredElsewhere => self.retire_dead_nodes(now),
             Change::TopicClosed => self.leave_closed_topics(now),
@@ -576,34 +566,42 @@ impl Core {
     }
 
     /// Sets a replicated record to a value, or removes it.
-    fn set_record(&mut self, name: &Arc<str>, value: Option<Bytes>, now: Instant) -> MessageId {
+    fn set_record(&mut self, key: RecordKey, value: Option<Bytes>, now: Instant) -> MessageId {
         let number = self.replica.records().next_number_at(self.calendar.at(now));
-        self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now)
+        self.commit(Op::RecordSet { key, number, value }, now)
     }
 
     /// Updates or removes a replicated record. A concurrent `set_record` on another node wins over this update.
-    fn update_record(&mut self, name: &Arc<str>, value: Option<Bytes>, now: Instant) {
-        let number = self.replica.records().next_update(name);
-        self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
+    fn update_record(&mut self, key: RecordKey, value: Option<Bytes>, now: Instant) {
+        let number = self.replica.records().next_update(&key);
+        self.commit(Op::RecordSet { key, number, value }, now);
     }
 
-    /// Reacts to a change of the replicated record `name`, whose prefix says what it describes. A scheduled message,
-    /// a member or an exclusive subscription is updated. A dismissal, which takes a user's access away, is reported to the hub: it
-    /// may have come in a snapshot, without its operation.
-    fn handle_record(&mut self, name: &Arc<str>, now: Instant) {
-        if name.starts_with(SCHEDULE) {
-            self.schedules.handle_record(name, self.replica.records());
-        } else if name.starts_with(SUBSCRIPTION) {
-            self.handle_reader_record(name, now);
-        } else if name.starts_with(MEMBER) {
-            self.members.handle_record(name, self.replica.records());
-            self.begin_hold_if_due(now);
-        } else if name.starts_with(DISMISSAL) {
-            let recorded_dismissal =
-                Dismissal::from_record_name(name).zip(self.replica.records().since(name));
-            if let Some((dismissal, at)) = recorded_dismissal {
-                self.queues.push(CoreEvent::DismissedBefore { dismissal, at, attachment: None });
+    /// Passes the change of a record to the part of the core that it concerns.
+    fn handle_record(&mut self, key: &RecordKey, now: Instant) {
+        match key {
+            // It may have come in a snapshot, without its operation.
+            RecordKey::Dismissal(of_user) => {
+                if let Some(record) = self.replica.records().record(key) {
+                    let dismissal = of_user.dismissal();
+                    let at = record.since;
+                    self.queues.push(CoreEvent::DismissedBefore {
+                        dismissal,
+                        at,
+                        attachment: None,
+                    });
+                }
             }
+            RecordKey::Member(node) => {
+                self.members.handle_record(*node, self.replica.records());
+                self.begin_hold_if_due(now);
+            }
+            RecordKey::Reader(reader) => self.handle_reader_record(reader, now),
+            RecordKey::Timer(timer) => self.schedules.handle_record(timer, self.replica.records()),
+            RecordKey::Awake
+            | RecordKey::Recheck(_)
+            | RecordKey::Resumed(_)
+            | RecordKey::Unknown(_) => {}
         }
     }
 }

@@ -25,6 +25,10 @@ const MAX_HELD_BYTES: usize = 32 << 20;
 const BYTES_PER_KEY: usize = 256;
 const MIN_KEYS: usize = 65_536;
 
+/// How long a node remembers what is over: a dead node, a closed session, a removed record, and the key and the answer
+/// of a push. A retry or an operation that arrives within this time is recognized as late.
+pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+
 /// The limits of a node: how much it keeps, and for how long.
 #[derive(Clone, Copy, Debug)]
 #[expect(
@@ -77,7 +81,7 @@ impl Default for CoreLimits {
             memory_bytes: None,
             session_kept: Duration::from_secs(120),
             presence_grace: Duration::from_secs(5),
-            dead_kept: Duration::from_secs(600),
+            dead_kept: REMEMBERED_FOR,
             durability: Durability::default(),
             sessions: 1_000_000,
             topics: 100_000,

@@ -23,14 +23,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::{
     Record, SharedMap, Time,
-    replication::records::Marker,
     tools::shared_map::Frozen,
     wire::{
-        SnapshotPart,
+        Marker,
         maps::{Checksum, EntryName, WriteNumber},
     },
 };
@@ -137,11 +136,9 @@ impl Maps {
         }
     }
 
-    /// Merges the value of a snapshot's [`marker`](Self::marker).
-    pub(super) fn merge_marker(&mut self, mut value: &[u8]) {
-        if let Ok(forgotten) = value.try_get_u64() {
-            self.forgotten = self.forgotten.max(WriteNumber(forgotten));
-        }
+    /// Merges the number of a snapshot's [`marker`](Self::marker).
+    pub(super) fn merge_forgotten(&mut self, forgotten: WriteNumber) {
+        self.forgotten = self.forgotten.max(forgotten);
     }
 
     /// Returns the value of a key, as JSON.
@@ -219,10 +216,9 @@ impl Maps {
         self.records.freeze()
     }
 
-    /// Returns the snapshot part with `forgotten`, if any tombstone is.
-    pub(super) fn marker(&self) -> Option<SnapshotPart> {
-        let WriteNumber(forgotten) = self.forgotten;
-        (forgotten > 0).then(|| Marker::Maps.part(forgotten.to_be_bytes().to_vec().into()))
+    /// Returns the snapshot's marker for `forgotten`, if any tombstone is.
+    pub(super) fn marker(&self) -> Option<Marker> {
+        (self.forgotten > WriteNumber::default()).then_some(Marker::ForgottenWrites(self.forgotten))
     }
 
     fn record(&self, name: &EntryName) -> Option<&Record> {

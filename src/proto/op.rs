@@ -1,6 +1,6 @@
 //! The operations that a node writes into its journal. Every node applies them to its replica.
 
-use std::{borrow::Cow, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -9,7 +9,8 @@ use crate::{
     message::Message,
     proto::{
         CallOutcome, Choice, CloseReason, Detachment, Dismissal, Position, PushFacts, Recipients,
-        SessionState, Stamp, wire::maps,
+        RecordKey, SessionState, Stamp,
+        wire::maps::{EntryName, WriteNumber},
     },
 };
 
@@ -20,16 +21,6 @@ pub enum Op {
     /// A client's push was accepted. A node will pass it to the handler, and the client need not
     /// send it again.
     Accepted {
-        /// The session that sent it.
-        session: SessionId,
-        /// The client's key for it.
-        key: PushKey,
-        /// The pushed message.
-        message: Message,
-    },
-    /// Does the same as [`Accepted`](Self::Accepted), and records what the push needs in order to run on another node.
-    /// Earlier versions read it as that.
-    AcceptedWith {
         /// The session that sent it.
         session: SessionId,
         /// The client's key for it.
@@ -49,32 +40,6 @@ pub enum Op {
         number: u64,
         /// The value as JSON, or `None` if the attribute was removed.
         value: Option<Arc<str>>,
-    },
-    /// Does the same as [`Joined`](Self::Joined), and records who has chosen the topic. Earlier versions read it as
-    /// that.
-    Chosen {
-        /// The session.
-        session: SessionId,
-        /// The session's epoch.
-        epoch: Epoch,
-        /// The topic.
-        topic: TopicName,
-        /// The position at which it begins.
-        from: Position,
-        /// Who has chosen the topic.
-        choice: Choice,
-    },
-    /// Does the same as [`SessionClosed`](Self::SessionClosed), and says which pushes that covers. A node that has
-    /// others handles them first. Earlier versions read it as that.
-    ClosedKnowing {
-        /// The session.
-        session: SessionId,
-        /// The node that notifies the session's handler.
-        owner: NodeId,
-        /// The reason.
-        reason: CloseReason,
-        /// The pushes that operations before this position have accepted are handled, or were dropped on purpose.
-        knew: Position,
     },
     /// A session that left a topic has received all messages from before the leave, so it is no
     /// longer a member. Only the node that owns the session writes this.
@@ -102,16 +67,8 @@ pub enum Op {
         session: SessionId,
         /// The client's key for it.
         key: PushKey,
-    },
-    /// Does the same as [`Handled`](Self::Handled), and has what the push's client waits for. Earlier versions read it
-    /// as that.
-    HandledWith {
-        /// The session that sent it.
-        session: SessionId,
-        /// The client's key for it.
-        key: PushKey,
-        /// The handler's answer or refusal.
-        outcome: CallOutcome,
+        /// The handler's answer or refusal, if the push's client waits for one.
+        outcome: Option<CallOutcome>,
     },
     /// A session joined a topic, and reads it from a position on.
     Joined {
@@ -123,6 +80,8 @@ pub enum Op {
         topic: TopicName,
         /// The position at which it begins.
         from: Position,
+        /// Who has chosen the topic.
+        choice: Choice,
     },
     /// A session left a topic, and reads it only up to a position.
     Left {
@@ -134,6 +93,26 @@ pub enum Op {
         topic: TopicName,
         /// The position at which it stops.
         until: Position,
+    },
+    /// A node asks its peers whether they have removed a write that it keeps: see [`Maps`](super::Maps).
+    MapChecked {
+        /// The key of the write.
+        name: EntryName,
+        /// The version number of the write.
+        number: WriteNumber,
+        /// The operation that has made the write.
+        write: MessageId,
+        /// A peer can answer once it knows these operations.
+        view: Position,
+    },
+    /// A key of a map was set, or removed.
+    MapWritten {
+        /// The topic and the key.
+        name: EntryName,
+        /// The version number of the write.
+        number: WriteNumber,
+        /// The value as JSON, or `None` if the key was removed.
+        value: Option<Bytes>,
     },
     /// The clients of these sessions have the outcomes that operations before these positions have brought.
     OutcomesConfirmed(Vec<(SessionId, Position)>),
@@ -158,11 +137,14 @@ pub enum Op {
         owner: NodeId,
         /// The reason.
         reason: CloseReason,
+        /// The pushes that operations before this position have accepted are handled, or were dropped on purpose. A
+        /// node that has others handles them first. Old stores have closes without it.
+        knew: Option<Position>,
     },
     /// A record was set, or removed.
     RecordSet {
-        /// The name of the record.
-        name: Arc<str>,
+        /// What the record is about.
+        key: RecordKey,
         /// The version of the value: see [`Record::number`](super::Record::number).
         number: u64,
         /// The value, or `None` if the record was removed.
@@ -218,35 +200,6 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns the operation that stores a client's push. The plain form is used if there are no further `facts` to
-    /// record.
-    pub(super) fn accepting(
-        session: SessionId,
-        key: PushKey,
-        message: Message,
-        facts: PushFacts,
-    ) -> Self {
-        if facts == PushFacts::default() {
-            Self::Accepted { session, key, message }
-        } else {
-            Self::AcceptedWith { session, key, message, facts }
-        }
-    }
-
-    /// Returns the operation that closes a session. With `knew`, it also states that all pushes accepted before that
-    /// position are handled, or were dropped on purpose.
-    pub(super) fn closing(
-        session: SessionId,
-        owner: NodeId,
-        reason: CloseReason,
-        knew: Option<Position>,
-    ) -> Self {
-        match knew {
-            Some(knew) => Self::ClosedKnowing { session, owner, reason, knew },
-            None => Self::SessionClosed { session, owner, reason },
-        }
-    }
-
     /// Returns whether this operation may wait for the next batch to a peer that does not read its topic.
     ///
     /// Messages, writes of maps, pushes and the records of handled pushes may wait. A push that is a client's answer to a question of
@@ -254,20 +207,17 @@ impl Op {
     pub(super) fn may_wait(&self) -> bool {
         match self {
             // The question may have been asked on any node.
-            Self::Accepted { key, .. } | Self::AcceptedWith { key, .. } => key.answered().is_none(),
-            Self::Published { .. } | Self::Handled { .. } | Self::HandledWith { .. } => true,
-            Self::RecordSet { name, .. } => maps::topic_in(name).is_some(),
+            Self::Accepted { key, .. } => key.answered().is_none(),
+            Self::Published { .. } | Self::Handled { .. } | Self::MapWritten { .. } => true,
             _ => false,
         }
     }
 
     /// Returns the topic whose readers get this operation as a message.
-    pub(super) fn topic(&self) -> Option<Cow<'_, TopicName>> {
+    pub(super) fn topic(&self) -> Option<&TopicName> {
         match self {
-            Self::Published { topic, .. } => Some(Cow::Borrowed(topic)),
-            Self::RecordSet { name, .. } => {
-                TopicName::parse(maps::topic_in(name)?).ok().map(Cow::Owned)
-            }
+            Self::Published { topic, .. } => Some(topic),
+            Self::MapWritten { name, .. } => Some(name.topic()),
             _ => None,
         }
     }
@@ -276,19 +226,17 @@ impl Op {
     pub fn concerned(&self) -> Option<SessionId> {
         match self {
             Self::Accepted { session, .. }
-            | Self::AcceptedWith { session, .. }
             | Self::AttributeSet { session, .. }
-            | Self::Chosen { session, .. }
             | Self::Departed { session, .. }
             | Self::Handled { session, .. }
-            | Self::HandledWith { session, .. }
             | Self::Joined { session, .. }
             | Self::Left { session, .. }
             | Self::SessionDetached { session, .. }
             | Self::SessionReady { session } => Some(*session),
-            Self::ClosedKnowing { .. }
-            | Self::Dismissed(_)
+            Self::Dismissed(_)
             | Self::Follows { .. }
+            | Self::MapChecked { .. }
+            | Self::MapWritten { .. }
             | Self::OutcomesConfirmed(_)
             | Self::Published { .. }
             | Self::RecordSet { .. }

@@ -52,6 +52,7 @@ use super::{
     Attributes, Choice, CloseReason, Closed, Closures, Entry, Holder, Inbox, LogLimits, Maps,
     Membership, Op, OpenPush, Position, Recipients, Records, SessionRecord, SessionState,
     SharedMap, Stamp, Threshold, TopicKey, Topics,
+    limits::REMEMBERED_FOR,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
     pushing::{
@@ -59,7 +60,7 @@ use super::{
         unconfirmed::UnconfirmedOutcomes,
     },
     replication::doubts::Doubts,
-    sessions::attributes::ENDED,
+    wire::marks::SessionFlag,
 };
 use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
@@ -73,7 +74,7 @@ pub(super) use origins::Origins;
 pub(super) use restore::SnapshotMerge;
 
 /// How long a session's close is remembered, in case the session's claim arrives after it.
-const TOMBSTONE_FOR: Duration = Duration::from_secs(600);
+const TOMBSTONE_FOR: Duration = REMEMBERED_FOR;
 
 /// A record that a session has ended.
 #[derive(Debug)]
@@ -604,8 +605,13 @@ impl Replica {
     /// Returns whether the application has ended a session that still has to be closed.
     pub(crate) fn is_ended(&self, session: SessionId) -> bool {
         let deferred = self.deferred_close(session);
-        self.sessions.get(&session).is_some_and(|known| known.attributes.get(ENDED).is_some())
+        self.has_flag(session, SessionFlag::Ended)
             || deferred.is_some_and(|close| close.reason == CloseReason::Application)
+    }
+
+    /// Returns whether a session is open, and has this flag.
+    pub(in crate::proto) fn has_flag(&self, session: SessionId, flag: SessionFlag) -> bool {
+        self.sessions.get(&session).is_some_and(|known| known.attributes.has(flag))
     }
 
     /// Returns how many keys of published messages were forgotten before their time.

@@ -10,6 +10,7 @@ pub(super) mod journal;
 mod newcomer;
 pub(super) mod peer;
 pub(super) mod peers;
+pub(super) mod record_key;
 pub(super) mod recorder;
 pub(super) mod records;
 pub(super) mod snapshot;

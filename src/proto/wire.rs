@@ -29,6 +29,9 @@ mod later;
 #[cfg(any(feature = "client", feature = "live"))]
 pub(crate) mod map_event;
 pub mod maps;
+mod marker;
+pub(crate) mod marks;
+pub(crate) mod names;
 mod part;
 #[cfg(any(feature = "client", feature = "node"))]
 #[cfg_attr(
@@ -57,7 +60,8 @@ use crate::proto::{Choice, SessionState};
 pub use encoded::Encoded;
 pub use frame::Frame;
 pub use hello::{Hello, Proof, ProtocolRange, Refusal};
-pub use part::SnapshotPart;
+pub use marker::Marker;
+pub use part::{AgedRecord, SnapshotPart};
 pub use queries::{ClaimAnswer, ClaimQuery};
 
 /// The largest message that can be published, in bytes.

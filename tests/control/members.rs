@@ -23,7 +23,7 @@ async fn a_killed_member_is_missing_on_every_node_until_it_is_dismissed() {
     };
     until("the fourth node has joined", || last_member().is_some()).await;
     let (id, address) = last_member().map(|it| (it.id.to_string(), it.addr.to_string())).unwrap();
-    let record = format!("member {id}");
+    let record = exosphere::proto::RecordKey::Member(id.parse().unwrap());
     until("it is a member", || a.node.look(|core| core.replica().records().get(&record).is_some()))
         .await;
     let dismissal = format!("/api/v1/nodes/{id}/dismiss");

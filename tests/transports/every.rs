@@ -96,7 +96,7 @@ async fn an_event_source_resumes_after_its_last_event_on_any_node() {
     assert_eq!(source.event().await.unwrap().data, "live");
 }
 
-/// Goal: polling by ETag works on nodes in turn, as `docs/handlers.md` shows with curl.
+/// Goal: polling by ETag works on nodes in turn, as `docs/plain-http.md` shows with curl.
 #[tokio::test]
 async fn a_poll_waits_for_messages_and_gets_all_that_follow_its_etag() {
     let (_place, nodes, http) = two("tags").await;

@@ -17,10 +17,10 @@ use exosphere::{
     proto::{
         Attribute, Attributes, Close, CloseCode, CloseReason, Closed, Closure, Core, CoreLimits,
         Detachment, Dismissal, Dismissed, Entry, Fleeting, Holder, Inbox, Mark, Membership, Op,
-        OpenPush, Position, Post, Posted, Presence, PushFacts, Recipients, Released, SessionState,
-        Stamp, StoredPush, Time,
+        OpenPush, Position, Post, Posted, Presence, PushFacts, Recipients, RecordKey, Released,
+        SessionState, Stamp, StoredPush, Time,
         progress::Report,
-        wire::{ClaimQuery, Encoded, Frame, Hello, Proof, SnapshotPart},
+        wire::{AgedRecord, ClaimQuery, Encoded, Frame, Hello, Proof, SnapshotPart},
     },
 };
 
@@ -210,22 +210,26 @@ fn snapshot_values() -> Vec<(&'static str, Frame)> {
         }
     };
     let only = Recipients::only([session(1)]);
-    let closed = SnapshotPart::Closed { session: session(2), closed: closed_session() };
+    let closed = SnapshotPart::Closed {
+        session: session(2),
+        closed: closed_session(),
+        knew: None,
+        handled: Default::default(),
+    };
     let lost = SnapshotPart::Lost { topic: topic(), before: position(&[(1, 9), (2, 3)]) };
     let (id, from) = (message_17(), Recipients::Everyone);
     let withdrawn = SnapshotPart::Withdrawn { topic: topic(), id, from };
     let closure = Closure::new(1, MessageId::new(node(1), Seq::new(35)), false);
     let passed = SnapshotPart::Passed { topic: topic(), before: position(&[(1, 9)]) };
     let keys = vec![(order_17(), MessageId::new(node(1), Seq::new(36)))];
-    let record = SnapshotPart::Record {
-        name: "subscription /a\nmail".into(),
+    let record = AgedRecord {
         number: 65_536,
         by: MessageId::new(node(1), Seq::new(39)),
         age: Duration::from_secs(7),
         value: Some(handled()),
     };
     vec![
-        ("snapshot-record", part(12, record)),
+        ("snapshot-record", part(12, SnapshotPart::Record { key: reader(), record })),
         ("snapshot-session", part(0, SnapshotPart::Session(joined_session()))),
         ("snapshot-closed", part(1, closed)),
         ("snapshot-lost", part(2, lost)),
@@ -249,7 +253,7 @@ fn handled() -> Bytes {
 }
 
 fn record_values() -> Vec<(&'static str, u64, Op)> {
-    let set = |number, value| Op::RecordSet { name: "subscription /a\nmail".into(), number, value };
+    let set = |number, value| Op::RecordSet { key: reader(), number, value };
     vec![("record", 39, set(65_536, Some(handled()))), ("record-removed", 40, set(65_537, None))]
 }
 
@@ -284,16 +288,17 @@ fn steering_values() -> Vec<(&'static str, u64, Op)> {
 
 fn op_values() -> Vec<(&'static str, u64, Op)> {
     let (epoch, topic) = (Epoch::FIRST, topic());
-    let closed = |reason| Op::SessionClosed { session: session(1), owner: node(2), reason };
+    let closed =
+        |reason| Op::SessionClosed { session: session(1), owner: node(2), reason, knew: None };
     vec![
         (
             "closed-knowing",
             10,
-            Op::ClosedKnowing {
+            Op::SessionClosed {
                 session: session(1),
                 owner: node(2),
                 reason: CloseReason::Client,
-                knew: position(&[(1, 9)]),
+                knew: Some(position(&[(1, 9)])),
             },
         ),
         ("claimed", 0, Op::SessionClaimed(new_session())),
@@ -312,6 +317,7 @@ fn op_values() -> Vec<(&'static str, u64, Op)> {
                 epoch,
                 topic: topic.clone(),
                 from: position(&[(1, 2)]),
+                choice: Default::default(),
             },
         ),
         (
@@ -332,10 +338,19 @@ fn op_values() -> Vec<(&'static str, u64, Op)> {
         (
             "accepted",
             27,
-            Op::Accepted { session: session(1), key: push_key(), message: Message::text("hello") },
+            Op::Accepted {
+                session: session(1),
+                key: push_key(),
+                message: Message::text("hello"),
+                facts: Default::default(),
+            },
         ),
         ("accepted-facts", 27, accepted_with_facts()),
-        ("handled", 28, Op::Handled { session: session(1), key: PushKey::Named("a".into()) }),
+        (
+            "handled",
+            28,
+            Op::Handled { session: session(1), key: PushKey::Named("a".into()), outcome: None },
+        ),
         ("handled-outcome", 28, handled_with_outcome()),
         ("outcomes-confirmed", 29, outcomes_confirmed()),
         ("follows", 29, Op::Follows { after: MessageId::new(node(2), Seq::new(6)) }),
@@ -423,15 +438,19 @@ fn order_17() -> PushKey {
     PushKey::Named("order 17".into())
 }
 
+fn reader() -> RecordKey {
+    RecordKey::parse("subscription /a\nmail")
+}
+
 fn push_key() -> PushKey {
     PushKey::Counted { epoch: 0x5ee5, number: 7 }
 }
 
 fn handled_with_outcome() -> Op {
-    Op::HandledWith {
+    Op::Handled {
         session: session(1),
         key: "ask:0000000000005ee5.2".parse().expect("a key"),
-        outcome: exosphere::proto::CallOutcome::answer(Some("17".into())),
+        outcome: Some(exosphere::proto::CallOutcome::answer(Some("17".into()))),
     }
 }
 
@@ -443,12 +462,7 @@ fn accepted_with_facts() -> Op {
     let mut facts = PushFacts::default();
     facts.is_from_writer = true;
     facts.has_unique_key = true;
-    Op::AcceptedWith {
-        session: session(1),
-        key: push_key(),
-        message: Message::text("hello"),
-        facts,
-    }
+    Op::Accepted { session: session(1), key: push_key(), message: Message::text("hello"), facts }
 }
 
 /// A push whose handler has made one operation so far.

@@ -22,8 +22,8 @@ use super::{AccessPermit, Cause, Denial};
 use crate::{
     base::clock,
     hub::{Hub, Refusal, connection::Transport},
-    id::{Principal, PushKey, SessionId, TopicName},
-    proto::{AttachmentKey, Recheck, SessionState},
+    id::{MessageId, Principal, PushKey, SessionId, TopicName},
+    proto::{AttachmentKey, SessionState},
 };
 
 /// How long a client's other channels wait for a guard.
@@ -269,7 +269,7 @@ pub(crate) struct GuardedConnection {
     /// Also true while the client has no connection here, as between two polls.
     pub(crate) is_polling: bool,
     reconnect: Option<String>,
-    recheck: Option<String>,
+    recheck: Option<MessageId>,
     refusal: Option<String>,
 }
 
@@ -278,10 +278,10 @@ impl GuardedConnection {
         let key = hub.read(|core| core.attachment_of(session));
         let connection = hub.connection_of(session);
         let is_polling = connection.is_none_or(|known| known.transport == Transport::LongPolling);
-        let [reconnect, recheck, refusal] = hub.read(|core| {
+        let ([reconnect, refusal], recheck) = hub.read(|core| {
             let attributes = core.replica().attributes(session);
-            [RECONNECT, Recheck::ATTRIBUTE, REFUSAL]
-                .map(|name| attributes?.get(name).map(ToString::to_string))
+            let value_of = |name| attributes?.get(name).map(ToString::to_string);
+            ([RECONNECT, REFUSAL].map(value_of), core.latest_recheck(session))
         });
         Self { session, key, is_polling, reconnect, recheck, refusal }
     }

@@ -100,8 +100,8 @@ impl Node {
         self.inner.hub.with(|core, now| {
             let reports = core.view().scheduled_after(after.unwrap_or_default()).map(|scheduled| {
                 let report = ScheduleReport {
-                    topic: scheduled.topic.to_string(),
-                    name: scheduled.name.to_owned(),
+                    topic: scheduled.key.topic.to_string(),
+                    name: scheduled.key.name.to_string(),
                     due_ms: now_ms + millis(scheduled.due.saturating_duration_since(now)),
                     period_ms: scheduled.period.map(millis),
                     published: scheduled.published,
@@ -245,8 +245,8 @@ fn subscription_report(
     calendar: impl Fn(Instant) -> u64,
 ) -> SubscriptionReport {
     SubscriptionReport {
-        topics: reader.topics.to_owned(),
-        name: reader.name.to_owned(),
+        topics: reader.key.topics.to_string(),
+        name: reader.key.name.to_string(),
         node: reader.node.map(|node| node.to_string()),
         changed_ms: calendar(reader.since),
     }

@@ -413,7 +413,12 @@ mod tests {
         let attachment = core.attachment_of(SESSION).unwrap();
         let (peer, key): (_, PushKey) = (NodeId::from_bits(9), "any".parse().unwrap());
         let (id, message) = (MessageId::new(peer, Seq::FIRST), Message::text("m"));
-        let op = Op::Accepted { session: SESSION, key: key.clone(), message: message.clone() };
+        let op = Op::Accepted {
+            session: SESSION,
+            key: key.clone(),
+            message: message.clone(),
+            facts: Default::default(),
+        };
         core.handle_link_up(peer, Position::new(), now);
         let encoded = Encoded::op(id, &op);
         core.handle_frame(peer, Frame::Operation { id, op, encoded }, now);

@@ -8,7 +8,7 @@ use crate::{
     proto::{
         Op, Position,
         replication::doubts::Doubt,
-        wire::{Encoded, SnapshotPart},
+        wire::{Encoded, Marker, SnapshotPart},
     },
 };
 
@@ -46,7 +46,7 @@ impl Core {
 
     /// Raises or ends a doubt, as a record of the store says.
     pub(super) fn load_doubt(&mut self, record: &SnapshotPart, now: Instant) {
-        let Some((node, doubt)) = Doubt::read(record) else { return };
+        let &SnapshotPart::Marker(Marker::Doubt(node, ref doubt)) = record else { return };
         if doubt.missing == Position::new() {
             self.replica.end_doubt(node, now);
         } else {
@@ -64,6 +64,7 @@ impl Core {
     }
 
     fn record_doubt(&mut self, node: NodeId, missing: Position) {
-        self.disk.record(&Encoded::snapshot(0, 0, &Doubt::new(missing).part(node)));
+        let part = SnapshotPart::Marker(Marker::Doubt(node, Doubt::new(missing)));
+        self.disk.record(&Encoded::snapshot(0, 0, &part));
     }
 }

@@ -3,23 +3,19 @@
 //! Each exclusive subscription has a record. It says which node has the lease, and up to where the messages are
 //! handled. Setting a record to `None` removes it.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use super::{Core, Refused};
 use crate::{
     id::MessageId,
     proto::{
-        LeaseState, Op, Position, Record, Selection, StartAt, SubscriptionKey,
+        LeaseState, Op, Position, ReaderKey, Record, Selection, StartAt, SubscriptionKey,
         duties::{
             exclusives::Exclusives,
             lease::{Lease, LeaseAction, LeaseHolder, LeaseRank},
             reader_record::ReaderRecord,
         },
         readers::durable_readers::DurableReaders,
-        replication::records::SUBSCRIPTION,
     },
 };
 
@@ -81,10 +77,10 @@ impl Core {
     ) -> Result<bool, Refused> {
         self.check_not_leaving()?;
         self.release_ended_leases(now);
-        let name = DurableReaders::record_in(self.replica.records(), topics, name);
-        let record_exists = self.replica.records().get(&name).is_some();
+        let record = DurableReaders::record_in(self.replica.records(), topics, name).record();
+        let record_exists = self.replica.records().get(&record).is_some();
         if record_exists {
-            self.set_record(&name, None, now);
+            self.set_record(record, None, now);
         }
         Ok(record_exists)
     }
@@ -125,7 +121,7 @@ impl Core {
     }
 
     /// Handles a change of the record `name`.
-    pub(super) fn handle_reader_record(&mut self, name: &Arc<str>, now: Instant) {
+    pub(super) fn handle_reader_record(&mut self, name: &ReaderKey, now: Instant) {
         let handled = ReaderRecord::read(name, &self.replica).map(|(_, value)| value.furthest());
         self.subscriptions.durable.set(name, handled);
         self.check_exclusive(name, now);
@@ -134,13 +130,13 @@ impl Core {
     /// Decides whether this node reads for the exclusive subscription whose replicated record is `name`. Only the first
     /// local subscription of that name competes for the lease, and the others wait once the record exists. Does nothing
     /// while a snapshot is being restored.
-    pub(super) fn check_exclusive(&mut self, name: &Arc<str>, now: Instant) {
+    pub(super) fn check_exclusive(&mut self, name: &ReaderKey, now: Instant) {
         if self.restoring.is_some() {
             return;
         }
         let keys = self.exclusives.named(name);
         let Some((&first, others)) = keys.split_first() else { return };
-        if self.replica.records().get(name).is_some() {
+        if self.replica.records().get(&name.record()).is_some() {
             others.iter().for_each(|&key| self.subscriptions.wait(key));
         }
         self.choose_reader(first, name, now);
@@ -164,11 +160,11 @@ impl Core {
     /// Decides whether the subscription `key` waits, requests the lease `name`, begins to read or keeps reading.
     ///
     /// The lease is the right to be the only reader. `lease_record` is its replicated record, if there is one.
-    fn choose_reader(&mut self, key: SubscriptionKey, name: &Arc<str>, now: Instant) {
+    fn choose_reader(&mut self, key: SubscriptionKey, name: &ReaderKey, now: Instant) {
         let lease_record = ReaderRecord::read(name, &self.replica);
         let (holder, node_rank) = (
             self.exclusives.holder(lease_record.as_ref(), &self.replica, &self.peers, now),
-            self.peers.liveness.rank(name),
+            self.peers.liveness.rank(&name.record().to_string()),
         );
         let is_below_minimum = self.is_below_minimum();
         let Some(lease) = self.exclusives.lease(key) else { return };
@@ -181,7 +177,7 @@ impl Core {
             .is_some_and(|id| self.peers.have_answered(id, self.replica.applied()));
         let action = lease.decide(holder, node_rank, is_answered, now);
         if lease.pending_request_id().is_some() {
-            self.exclusives.unanswered.insert(Arc::clone(name));
+            self.exclusives.unanswered.insert(name.clone());
         }
         let may_request = !self.leaving && self.may_use_lease(now) && !self.holds_duties();
         let is_reading = self.subscriptions.reading_from(key).is_some();
@@ -223,7 +219,7 @@ impl Core {
     fn request_lease(
         &mut self,
         key: SubscriptionKey,
-        name: &Arc<str>,
+        name: &ReaderKey,
         current_record: Option<ReaderRecord>,
         now: Instant,
     ) {
@@ -245,13 +241,13 @@ impl Core {
         }
         // A node that has met nobody may be about to join a cluster that has this record. That cluster's record must
         // win.
-        let is_requested_alone =
-            self.peers.liveness.is_alone() && !self.replica.records().contains(name);
+        let is_requested_alone = self.peers.liveness.is_alone()
+            && self.replica.records().record(&name.record()).is_none();
         let number = if is_requested_alone { 1 } else { rank.number() };
         let epoch = rank.epoch(self.id);
         let value =
             Some(ReaderRecord { handled, is_taken: true, epoch, ahead: Position::new() }.encode());
-        self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
+        self.commit(Op::RecordSet { key: name.record(), number, value }, now);
     }
 
     /// Makes room for one more record of an exclusive subscription, and returns true on success. At the limit, removes
@@ -262,10 +258,9 @@ impl Core {
         }
         let without_reader =
             Exclusives::list(&self.replica, &self.peers, "").filter(|reader| reader.node.is_none());
-        let oldest = without_reader
-            .min_by_key(|reader| reader.since)
-            .map(|reader| format!("{SUBSCRIPTION}{}", reader.key));
-        oldest.map(|name| self.set_record(&name.into(), None, now)).is_some()
+        let oldest =
+            without_reader.min_by_key(|reader| reader.since).map(|reader| reader.key.record());
+        oldest.map(|key| self.set_record(key, None, now)).is_some()
     }
 
     /// Updates the record of the subscription that holds the lease, when that is due. Releases the lease if this node
@@ -276,7 +271,7 @@ impl Core {
     fn renew_lease(
         &mut self,
         key: SubscriptionKey,
-        name: &Arc<str>,
+        name: &ReaderKey,
         (record, recorded): (Record, ReaderRecord),
         now: Instant,
     ) {
@@ -304,7 +299,7 @@ impl Core {
         } else if is_requested_alone && has_won {
             // This node requested the lease while it was alone. Later epochs must be higher than that request's.
             let value = Some(ReaderRecord { handled, ..recorded }.encode());
-            self.commit(Op::RecordSet { name: Arc::clone(name), number, value }, now);
+            self.commit(Op::RecordSet { key: name.record(), number, value }, now);
         } else if is_final_report || now.saturating_duration_since(record.since) >= interval {
             self.write_reader_position(name, handled, LeaseUse::Taken, now);
         }
@@ -313,13 +308,13 @@ impl Core {
     /// Updates the replicated record with the handled position, and whether this node keeps reading.
     fn write_reader_position(
         &mut self,
-        name: &Arc<str>,
+        name: &ReaderKey,
         handled: Position,
         lease_use: LeaseUse,
         now: Instant,
     ) {
         let is_taken = lease_use == LeaseUse::Taken;
         let value = ReaderRecord { handled, is_taken, ..ReaderRecord::default() };
-        self.update_record(name, Some(value.encode()), now);
+        self.update_record(name.record(), Some(value.encode()), now);
     }
 }

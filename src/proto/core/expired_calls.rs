@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use crate::{
     id::{PushKey, SessionId},
-    proto::{Core, OpenPush, PushQueue},
+    proto::{Core, OpenPush, PushQueue, wire::marks::CallMark},
 };
 
 impl Core {
@@ -24,7 +24,7 @@ impl Core {
         }
         if self.may_be_running(session, push) {
             // Its run may still wait for a guard, a rate or a retry.
-            self.note_push(session, &withdrawal_of(key), now);
+            self.note_push(session, &CallMark::Withdrawn(key).key(), now);
         } else {
             self.finish_push(session, key, now);
         }
@@ -32,9 +32,9 @@ impl Core {
 
     /// Returns whether the client has withdrawn a call that is still open.
     pub fn is_call_withdrawn(&self, session: SessionId, key: &PushKey, now: Instant) -> bool {
-        self.replica
-            .inbox(session)
-            .is_some_and(|inbox| inbox.has_names() && inbox.has(&withdrawal_of(key), now))
+        self.replica.inbox(session).is_some_and(|inbox| {
+            inbox.has_names() && inbox.has(&CallMark::Withdrawn(key).key(), now)
+        })
     }
 
     /// Returns whether a lost node may have begun an open call.
@@ -49,10 +49,4 @@ impl Core {
             || self.is_taking_over(session)
             || self.running_elsewhere(session).any(|running| running.key == push.key)
     }
-}
-
-/// Returns the key that is recorded as handled if a running call is withdrawn. So the session's inbox carries the
-/// withdrawal, also in snapshots.
-fn withdrawal_of(call: &PushKey) -> PushKey {
-    PushKey::Named(format!("withdrawn:{call}").into())
 }

@@ -19,8 +19,7 @@ impl Core {
     ///
     /// This applies only if the application has ended the session, or if `op` repeats a close that was deferred.
     pub(super) fn take_final_messages(&mut self, op: &Op) {
-        if let &Op::SessionClosed { session, reason, .. }
-        | &Op::ClosedKnowing { session, reason, .. } = op
+        if let &Op::SessionClosed { session, reason, .. } = op
             && (reason == CloseReason::Application
                 || self.replica.deferred_close(session).is_some())
         {

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use super::{Core, Refused};
 use crate::{
-    id::{Cause, MessageId, PushKey, TopicName},
+    id::{Cause, MessageId, TopicName},
     message::Message,
     proto::{
         Entry, Recipients,
-        log::entry::GAP_KEY,
         pushing::repeats::{CallRecord, EarlierEvent, EarlierEvents, EventKind, HandlerRun},
+        wire::marks::OwnKey,
     },
 };
 
@@ -80,7 +80,7 @@ impl Core {
         now: Instant,
     ) -> Result<MessageId, Refused> {
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
-        let cause = Cause::published(PushKey::Named(format!("{GAP_KEY}{id}").into()));
+        let cause = OwnKey::gap(&id.to_string());
         self.publish_because(topic, Recipients::only([]), Entry::gap_for(to), Some(cause), now)
     }
 }

@@ -7,9 +7,8 @@ use super::Core;
 use crate::{
     id::{PushKey, SessionId},
     proto::{
-        OpenPush, PushQueue,
-        membership::hold::{Hold, giving_up_of},
-        replication::sync_state::Awaited,
+        OpenPush, PushQueue, membership::hold::Hold, replication::sync_state::Awaited,
+        wire::marks::CallMark,
     },
 };
 
@@ -27,7 +26,10 @@ impl Core {
     /// Returns whether an open call must be dropped, because a store has brought it that may be outdated.
     pub(crate) fn is_call_stale(&self, session: SessionId, key: &PushKey, now: Instant) -> bool {
         self.is_inherited(session, key)
-            && self.replica.inbox(session).is_some_and(|inbox| inbox.has(&giving_up_of(key), now))
+            && self
+                .replica
+                .inbox(session)
+                .is_some_and(|inbox| inbox.has(&CallMark::GivenUp(key).key(), now))
     }
 
     /// Returns since when a call, a job or a timer may have waited for members that are unaccounted for.
@@ -160,7 +162,7 @@ impl Core {
         let mut stale = Vec::new();
         for session in self.replica.sessions() {
             let held = self.held_pushes(session.id, now);
-            stale.extend(held.map(|push| (session.id, giving_up_of(&push.key))));
+            stale.extend(held.map(|push| (session.id, CallMark::GivenUp(&push.key).key())));
         }
         for (session, key) in stale {
             self.note_push(session, &key, now);

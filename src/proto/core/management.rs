@@ -9,8 +9,8 @@ use super::{AttachmentKey, Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, NodeId, Principal, SessionId, TopicName},
     proto::{
-        CloseReason, Detachment, Dismissal, Dismissed, Op, Recheck, Recipients, SessionRecord,
-        TopicKey, replication::records::RESUMED, sessions::dismissal::Consequence,
+        CloseReason, Detachment, Dismissal, Dismissed, Op, Recheck, Recipients, RecordKey,
+        SessionRecord, TopicKey, sessions::dismissal::Consequence, wire::marks::SessionFlag,
     },
 };
 
@@ -78,7 +78,7 @@ impl Core {
             return Err(Refused::NoSession);
         }
         self.commit(Op::Resumed { topic: topic.clone() }, now);
-        self.update_record(&format!("{RESUMED}{topic}").into(), None, now);
+        self.update_record(RecordKey::Resumed(topic.clone()), None, now);
         Ok(())
     }
 
@@ -98,8 +98,8 @@ impl Core {
         }
         let record = dismissal.record();
         self.commit(Op::Dismissed(dismissal), now);
-        if let Some(name) = record {
-            self.update_record(&name.into(), None, now);
+        if let Some(key) = record {
+            self.update_record(key, None, now);
         }
         Ok(())
     }
@@ -129,8 +129,8 @@ impl Core {
             }
         }
         // From the record, all nodes learn to distrust the user's earlier sign-ins.
-        if let Some(name) = dismissal.record() {
-            self.update_record(&name.into(), None, now);
+        if let Some(key) = dismissal.record() {
+            self.update_record(key, None, now);
         }
         Ok(())
     }
@@ -181,18 +181,17 @@ impl Core {
     pub fn recheck(&mut self, user: &Principal, now: Instant) -> Result<(), Refused> {
         self.check_not_leaving()?;
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
-        let recheck = Recheck { id, user: user.clone() };
+        let recheck = Recheck { id, user: user.name_only() };
         let sessions: Vec<_> = self.replica.people().sessions_of(user).collect();
         for session in sessions {
             self.mark_rechecked(session, &recheck, now);
         }
-        self.update_record(&recheck.record_name().into(), None, now);
+        self.update_record(RecordKey::Recheck(recheck), None, now);
         Ok(())
     }
 
-    /// Carries out the recheck that `record` names for this node's sessions. The deciding node may not know them all.
-    pub(super) fn handle_recheck(&mut self, record: &str, now: Instant) {
-        let Some(recheck) = Recheck::from_record_name(record) else { return };
+    /// Carries out a recheck for this node's sessions. The deciding node may not know them all.
+    pub(super) fn handle_recheck(&mut self, recheck: Recheck, now: Instant) {
         let by = recheck.id.origin;
         // A node that catches up must not deliver this node's later messages before it has the recheck.
         if !self.replica.is_retired(by) {
@@ -213,15 +212,14 @@ impl Core {
         self.queues.push(CoreEvent::Rechecked { user: recheck.user, attachments });
     }
 
-    /// Returns a text that changes with each recheck of a session. `None` before the first.
-    pub(crate) fn latest_recheck(&self, session: SessionId) -> Option<&str> {
-        Some(self.replica.attributes(session)?.get(Recheck::ATTRIBUTE)?.trim_matches('"'))
+    /// Returns the id of a session's latest recheck. `None` before the first.
+    pub(crate) fn latest_recheck(&self, session: SessionId) -> Option<MessageId> {
+        self.replica.attributes(session)?.latest_recheck()
     }
 
     fn mark_rechecked(&mut self, session: SessionId, recheck: &Recheck, now: Instant) {
-        if self.latest_recheck(session) != Some(&recheck.id.to_string()) {
-            // This fails only if the session has ended, or the node is leaving.
-            _ = self.set_attribute(session, Recheck::ATTRIBUTE, Some(&recheck.attribute()), now);
+        if !self.leaving {
+            self.set_flag(session, SessionFlag::Rechecked(recheck.id), now);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Writes to [maps](crate::proto::Maps), and repairs them on peers and in clients.
 
-use std::{sync::Arc, time::Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -60,8 +60,7 @@ impl Core {
         let number = WriteNumber::at(self.replica.maps().next_time(&name, earliest, self.id, now));
         let number = if value.is_some() { number } else { number.removal() };
         let value = value.map(|value| Bytes::copy_from_slice(value.as_bytes()));
-        Ok(self
-            .commit(Op::RecordSet { name: Arc::clone(name.text()), number: number.0, value }, now))
+        Ok(self.commit(Op::MapWritten { name, number, value }, now))
     }
 
     /// Returns the sessions that are connected here, and whose clients may follow the map of `topic`.
@@ -91,7 +90,7 @@ impl Core {
         self.replica.answer_map_checks(self.limits.steps_at_once(), now);
         for _ in 0..self.limits.at_once.get() {
             match self.replica.maps.poll_repair() {
-                Some((Repair::Check, write)) => self.check_write(&write, now),
+                Some((Repair::Check, write)) => self.check_write(write, now),
                 Some((Repair::Remove, write)) => self.remove_again(&write, now),
                 None => return,
             }
@@ -99,15 +98,15 @@ impl Core {
     }
 
     /// Asks the peers whether they have removed a write.
-    fn check_write(&mut self, write: &Write, now: Instant) {
-        let name = write.name.check_of(write.by, self.replica.applied());
-        self.commit(Op::RecordSet { name, number: write.number.0, value: None }, now);
+    fn check_write(&mut self, Write { name, number, by }: Write, now: Instant) {
+        let view = self.replica.applied().clone();
+        self.commit(Op::MapChecked { name, number, write: by, view }, now);
     }
 
     fn remove_again(&mut self, Write { name, number, .. }: &Write, now: Instant) {
-        let WriteNumber(number) = number.repeated_removal();
-        self.commit(Op::RecordSet { name: Arc::clone(name.text()), number, value: None }, now);
-        let event = name.event(None, SortKey::new(number, self.id));
+        let number = number.repeated_removal();
+        self.commit(Op::MapWritten { name: name.clone(), number, value: None }, now);
+        let event = name.event(None, SortKey::new(number.0, self.id));
         // If this fails, the next checksum corrects the clients.
         let _ = self.publish(name.topic(), Recipients::Everyone, event.into(), now);
     }

@@ -3,16 +3,17 @@
 
 use std::{
     net::SocketAddr,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
 use super::Core;
+#[cfg(feature = "control")]
+use crate::proto::replication::record_key::RecordKind;
 use crate::{
     id::NodeId,
     proto::{
+        RecordKey,
         membership::records::{MemberEdit, MissingMember},
-        replication::records::MEMBER,
     },
 };
 
@@ -102,10 +103,12 @@ impl Core {
     /// Returns the members that are missing, and those that have left or were replaced within `time`.
     #[cfg(feature = "control")]
     pub(crate) fn members_gone_within(&self, time: Duration, now: Instant) -> Vec<NodeId> {
-        let removed = self.replica.records().times(MEMBER).filter_map(|(name, since)| {
-            let node = name.strip_prefix(MEMBER)?.parse().ok()?;
+        let records =
+            self.replica.records().of_kind(RecordKind::Member, std::ops::Bound::Unbounded);
+        let removed = records.filter_map(|(key, record)| {
+            let &RecordKey::Member(node) = key else { return None };
             let is_removed = !self.members.contains(node) && self.peers.liveness.is_lost(node);
-            (is_removed && now.saturating_duration_since(since) < time).then_some(node)
+            (is_removed && now.saturating_duration_since(record.since) < time).then_some(node)
         });
         self.missing_members(now).into_iter().map(|member| member.id).chain(removed).collect()
     }
@@ -125,17 +128,16 @@ impl Core {
     }
 
     pub(super) fn edit_members(&mut self, edits: Vec<MemberEdit>, now: Instant) {
-        let name = |node: NodeId| Arc::from(format!("{MEMBER}{node}"));
         for edit in edits {
             match edit {
                 MemberEdit::Set(node, record) => {
-                    self.set_record(&name(node), Some(record.encode()), now);
+                    self.set_record(RecordKey::Member(node), Some(record.encode()), now);
                 }
                 MemberEdit::Update(node, record) => {
-                    self.update_record(&name(node), Some(record.encode()), now);
+                    self.update_record(RecordKey::Member(node), Some(record.encode()), now);
                 }
                 MemberEdit::Remove(node) => {
-                    self.set_record(&name(node), None, now);
+                    self.set_record(RecordKey::Member(node), None, now);
                 }
             }
         }

@@ -318,11 +318,7 @@ impl Core {
         let acknowledged = || Some(replica.membership(session, topic)?.acknowledged.clone());
         let from = from.or_else(acknowledged).ok_or(Refused::NoSession)?;
         let topic = topic.clone();
-        let op = match choice {
-            Choice::UNRECORDED => Op::Joined { session, epoch, topic, from },
-            choice => Op::Chosen { session, epoch, topic, from, choice },
-        };
-        self.commit(op, now);
+        self.commit(Op::Joined { session, epoch, topic, from, choice }, now);
         Ok(())
     }
 

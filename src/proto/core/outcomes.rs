@@ -39,7 +39,7 @@ impl Core {
             && self.pushes.close_reason(session).is_none()
             && self.replica.has_room_for_outcome(session, key, &outcome);
         if may_travel_with_record {
-            self.commit(Op::HandledWith { session, key: key.clone(), outcome }, now);
+            self.commit(Op::Handled { session, key: key.clone(), outcome: Some(outcome) }, now);
             self.handle_push_progress(session, now);
         } else {
             let cause = Cause::answer(session, key.clone(), outcome.kind);

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use super::Core;
 #[cfg(feature = "node")]
-use crate::proto::{Position, Search, Stage, replication::sync_state::startup::StartupFacts};
+use crate::proto::{
+    Position, RecordKey, Search, Stage, replication::sync_state::startup::StartupFacts,
+};
 use crate::{
     id::MessageId,
     proto::replication::sync_state::{Awaited, Freshness},
@@ -115,7 +117,7 @@ impl Core {
     /// Commits an operation that changes nothing, but that peers confirm at once. Returns its id.
     pub(crate) fn ask_peers(&mut self, now: Instant) -> MessageId {
         let asked = MessageId::new(self.id, self.replica.applied().get(self.id));
-        self.update_record(&"awake".into(), None, now);
+        self.update_record(RecordKey::Awake, None, now);
         asked
     }
 

@@ -91,11 +91,21 @@ impl Core {
                 .filter_map(|other| self.replica.attributes(other))
                 .any(|other| current.is_overridden(name, other));
         if is_changed {
-            let name = name.into();
-            let value = value.map(Into::into);
-            let number = self.replica.next_attribute();
-            self.commit(Op::AttributeSet { session, name, number, value }, now);
+            self.commit_attribute(session, name, value, now);
         }
         Ok(())
+    }
+
+    /// Writes a new version of a session's attribute.
+    pub(super) fn commit_attribute(
+        &mut self,
+        session: SessionId,
+        name: &str,
+        value: Option<&str>,
+        now: Instant,
+    ) {
+        let number = self.replica.next_attribute();
+        let value = value.map(Into::into);
+        self.commit(Op::AttributeSet { session, name: name.into(), number, value }, now);
     }
 }

@@ -19,6 +19,7 @@ use crate::{
             runner::Runner,
         },
         replication::sync_state::Freshness,
+        wire::marks::CallMark,
     },
 };
 
@@ -181,7 +182,8 @@ impl Core {
         if let Some(runner) = self.replica.take_runner(session, key)
             && !self.leaving
         {
-            self.commit(Op::Handled { session, key: runner.resignation() }, now);
+            let key = CallMark::Resigned(runner).key();
+            self.commit(Op::Handled { session, key, outcome: None }, now);
         }
     }
 

@@ -159,7 +159,10 @@ impl Core {
         let facts = PushFacts { numbers_by_kind: true, ..facts };
         #[cfg(feature = "node")]
         let facts = facts.with_sender(&self.replica, session, message);
-        self.commit(Op::accepting(session, key.clone(), message.clone(), facts), now);
+        self.commit(
+            Op::Accepted { session, key: key.clone(), message: message.clone(), facts },
+            now,
+        );
         if skips_numbers {
             // An earlier owner that was away may have acknowledged the pushes in between.
             self.raise_fence(session, now);
@@ -198,7 +201,7 @@ impl Core {
             return;
         }
         if self.replica.open_push(session, key).is_some() {
-            self.commit(Op::Handled { session, key: key.clone() }, now);
+            self.commit(Op::Handled { session, key: key.clone(), outcome: None }, now);
         }
         self.handle_push_progress(session, now);
     }
@@ -207,7 +210,7 @@ impl Core {
     pub fn note_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         let is_new = |inbox: &Inbox| !inbox.has(key, now);
         if !self.leaving && self.replica.inbox(session).is_some_and(is_new) {
-            self.commit(Op::Handled { session, key: key.clone() }, now);
+            self.commit(Op::Handled { session, key: key.clone(), outcome: None }, now);
         }
     }
 

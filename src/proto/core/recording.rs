@@ -24,7 +24,7 @@ impl Core {
             now,
         );
         match op {
-            Op::Joined { session, topic, from, .. } | Op::Chosen { session, topic, from, .. } => {
+            Op::Joined { session, topic, from, .. } => {
                 let from = Some(Box::new(from.clone()));
                 self.flight_recorder
                     .record(*session, SessionEvent::Joined { topic: topic.clone(), from });

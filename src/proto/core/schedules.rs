@@ -8,10 +8,7 @@ use super::{Core, Refused, check_message};
 use crate::{
     id::{MessageId, TopicName},
     message::Message,
-    proto::{
-        Recipients,
-        duties::schedules::{ScheduleRecord, record_of},
-    },
+    proto::{Recipients, TimerKey, duties::schedules::ScheduleRecord},
 };
 
 impl Core {
@@ -47,7 +44,7 @@ impl Core {
             self.calendar.at(now),
         );
         let value = plan.encode(message.as_bytes());
-        Ok(self.set_record(&record_of(topic, name), Some(value), now))
+        Ok(self.set_record(TimerKey::new(topic, name).record(), Some(value), now))
     }
 
     /// Cancels a message that waits to be published. Returns whether there was one.
@@ -62,10 +59,10 @@ impl Core {
         now: Instant,
     ) -> Result<bool, Refused> {
         self.check_not_leaving()?;
-        let record = record_of(topic, name);
+        let record = TimerKey::new(topic, name).record();
         let record_exists = self.replica.records().get(&record).is_some();
         if record_exists {
-            self.set_record(&record, None, now);
+            self.set_record(record, None, now);
         }
         Ok(record_exists)
     }
@@ -77,7 +74,7 @@ impl Core {
 
     /// Returns whether a message waits to be published, now or again.
     pub fn is_waiting(&self, topic: &TopicName, name: &str) -> bool {
-        self.replica.records().get(&record_of(topic, name)).is_some()
+        self.replica.records().get(&TimerKey::new(topic, name).record()).is_some()
     }
 
     /// Returns when [`publish_due`](Self::publish_due) has something to do.
@@ -118,7 +115,11 @@ impl Core {
                 now,
             ) {
                 Err(Refused::NoRoom) => self.schedules.retry(name, now),
-                _ => self.update_record(&name, due.repetition(self.calendar.at(now), now), now),
+                _ => self.update_record(
+                    name.record(),
+                    due.repetition(self.calendar.at(now), now),
+                    now,
+                ),
             }
         }
     }

@@ -1,7 +1,7 @@
 //! How the application or the client ends a session without losing the pushes that were acknowledged.
 //!
 //! ```text
-//!          end: the attribute is set            its owner has handled all pushes
+//!          end: the flag is set                 its owner has handled all pushes
 //!   open -----------------------------> ended ----------------------------------> closed
 //!     |                                                                             ^
 //!     +------------------- end, on the owner, with no open push --------------------+
@@ -10,7 +10,7 @@
 //! An ended session has no connection, and no client can resume it. Only its owner knows all of its pushes, so that
 //! node closes it.
 //!
-//! A client that is done sets another attribute, so that each later owner closes its session too. That client keeps its
+//! A client that is done sets another flag, so that each later owner closes its session too. That client keeps its
 //! connection meanwhile, and may cancel the close by resuming the session.
 //!
 //! A close that has overlooked pushes is [deferred](crate::proto::Replica::deferred_close). The session then accepts no
@@ -20,10 +20,9 @@ use std::time::{Duration, Instant};
 
 use super::{Core, Ended};
 use crate::{
-    id::{PushKey, SessionId},
+    id::{NodeId, PushKey, SessionId},
     proto::{
-        CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold,
-        sessions::attributes::{DONE, ENDED, SPARED},
+        CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold, wire::marks::SessionFlag,
     },
 };
 
@@ -34,7 +33,7 @@ impl Core {
     /// Ends the session's connection now, and the session once its pushes are handled. Harmless if it has ended.
     ///
     /// The session is closed at once if it has no unhandled pushes and no other live node owns it. Otherwise the
-    /// attribute `ENDED` asks its owner to close it. If another owner has not done so after `OWNER_TIMEOUT`, this node
+    /// flag `Ended` asks its owner to close it. If another owner has not done so after `OWNER_TIMEOUT`, this node
     /// does.
     pub(crate) fn end_session(&mut self, session: SessionId, now: Instant) {
         self.acknowledge_begun_pushes(session);
@@ -46,7 +45,7 @@ impl Core {
             if owner != self.id {
                 self.deadlines.set(session, now + OWNER_TIMEOUT);
             }
-            self.set_session_flag(session, ENDED, Flag::Set, now);
+            self.set_flag(session, SessionFlag::Ended, now);
         }
     }
 
@@ -95,8 +94,8 @@ impl Core {
         let Some(closed) = self.replica.closed(session) else { return };
         if closed.by.origin != self.id && self.restoring.is_none() {
             let Closed { owner, reason, .. } = closed;
-            let known_at_close = self.replica.known_at_close(session);
-            self.commit(Op::closing(session, owner, reason, known_at_close), now);
+            let knew = self.replica.known_at_close(session);
+            self.commit(Op::SessionClosed { session, owner, reason, knew }, now);
         }
     }
 
@@ -118,7 +117,7 @@ impl Core {
         for push in self.replica.inbox(session).into_iter().flat_map(Inbox::open) {
             knew.advance(push.id.origin, push.id.seq.next());
         }
-        self.commit(Op::ClosedKnowing { session, owner, reason, knew }, now);
+        self.commit(Op::SessionClosed { session, owner, reason, knew: Some(knew) }, now);
     }
 
     /// Continues a close that was deferred, because the closing node did not know all pushes of the session. Some node
@@ -143,7 +142,7 @@ impl Core {
     /// Closes a session once its pushes are handled, because its client is done.
     pub(crate) fn close_for_client(&mut self, session: SessionId, now: Instant) {
         self.close_when_idle(session, CloseReason::Client, now);
-        self.set_session_flag(session, DONE, Flag::Set, now);
+        self.set_flag(session, SessionFlag::Done, now);
     }
 
     /// Returns whether it is the client that has closed the session, which may still wait for its pushes.
@@ -156,9 +155,7 @@ impl Core {
     /// Takes all access from a session, but keeps it for the answer of its running call.
     #[cfg(feature = "node")]
     pub(super) fn spare(&mut self, session: SessionId, now: Instant) -> Result<(), super::Refused> {
-        let number = self.replica.next_attribute();
-        let value = Some(format!("\"{}\"", self.id).into());
-        self.commit(Op::AttributeSet { session, name: SPARED.into(), number, value }, now);
+        self.set_flag(session, SessionFlag::Spared(self.id), now);
         self.leave_all_silently(session, now)
     }
 
@@ -167,14 +164,14 @@ impl Core {
         self.spared_by(session).is_some()
     }
 
-    fn spared_by(&self, session: SessionId) -> Option<&str> {
-        Some(self.replica.attributes(session)?.get(SPARED)?.trim_matches('"'))
+    fn spared_by(&self, session: SessionId) -> Option<NodeId> {
+        self.replica.attributes(session)?.spared_by()
     }
 
     /// Keeps the session open, because its client is back.
     pub(super) fn handle_client_return(&mut self, session: SessionId, now: Instant) {
         self.pushes.cancel_close(session);
-        self.set_session_flag(session, DONE, Flag::Removed, now);
+        self.remove_flag(session, SessionFlag::Done, now);
     }
 
     /// Checks whether the session must end, and continues that end. It must if its client has said that it is done, if
@@ -182,13 +179,13 @@ impl Core {
     /// here gets its final messages, and is disconnected. In all cases, the owner closes the session once its pushes
     /// are handled.
     pub(super) fn check_session_end(&mut self, session: SessionId, now: Instant) {
-        if self.has_attribute(session, DONE) == Some(true)
+        if self.replica.has_flag(session, SessionFlag::Done)
             && self.replica.owner(session) == Some(self.id)
         {
             self.close_when_idle(session, CloseReason::Client, now);
         }
         // The node that has spared the session may die before it ends it.
-        if self.spared_by(session).is_some_and(|node| node != self.id.to_string())
+        if self.spared_by(session).is_some_and(|node| node != self.id)
             && self.replica.owner(session) == Some(self.id)
         {
             self.close_when_idle(session, CloseReason::Application, now);
@@ -221,27 +218,16 @@ impl Core {
         self.close_when_idle(session, CloseReason::Application, now);
     }
 
-    /// Returns whether the session has an attribute, or `None` if the session is not open.
-    fn has_attribute(&self, session: SessionId, name: &str) -> Option<bool> {
-        self.replica.session(session)?;
-        Some(self.replica.attributes(session)?.get(name).is_some())
-    }
-
-    /// Sets or removes an attribute of an open session, unless that changes nothing.
-    fn set_session_flag(&mut self, session: SessionId, name: &str, flag: Flag, now: Instant) {
-        let is_set = flag == Flag::Set;
-        if self.has_attribute(session, name) == Some(!is_set) {
-            let number = self.replica.next_attribute();
-            let value = is_set.then(|| "true".into());
-            let op = Op::AttributeSet { session, name: name.into(), number, value };
-            self.commit(op, now);
+    /// Sets a flag of an open session, unless that changes nothing.
+    pub(super) fn set_flag(&mut self, session: SessionId, flag: SessionFlag, now: Instant) {
+        if self.replica.session(session).is_some() && !self.replica.has_flag(session, flag) {
+            self.commit_attribute(session, flag.name(), Some(&flag.value()), now);
         }
     }
-}
 
-/// The state of an attribute whose value does not matter.
-#[derive(Clone, Copy, Eq, PartialEq)]
-enum Flag {
-    Set,
-    Removed,
+    fn remove_flag(&mut self, session: SessionId, flag: SessionFlag, now: Instant) {
+        if self.replica.has_flag(session, flag) {
+            self.commit_attribute(session, flag.name(), None, now);
+        }
+    }
 }

@@ -565,7 +565,8 @@ fn a_join_that_arrives_before_its_session_takes_effect() {
     nodes.attach(1);
     let (now, state) = (nodes.now, nodes.get(1).replica().state_of(session()).unwrap());
     let (epoch, from) = (state.session.claim.epoch, Position::new());
-    let join = Op::Joined { session: session(), epoch, topic: topic(), from };
+    let join =
+        Op::Joined { session: session(), epoch, topic: topic(), from, choice: Default::default() };
     let mut replica = Replica::new(NodeId::from_bits(9), CoreLimits::default().log);
     for (origin, op) in [(2, join), (1, Op::SessionClaimed(state))] {
         replica.apply(MessageId::new(NodeId::from_bits(origin), Seq::FIRST), op, now);

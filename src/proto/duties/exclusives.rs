@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    ops::Bound,
     time::Instant,
 };
 
@@ -16,9 +16,9 @@ use super::{
 use crate::{
     id::{NodeId, Seq},
     proto::{
-        Position, Record, Replica, SubscriptionKey,
+        Position, ReaderKey, Record, RecordKey, Replica, SubscriptionKey,
         readers::{durable_readers::DurableReaders, subscriptions::Subscriptions},
-        replication::{peers::Peers, records::SUBSCRIPTION},
+        replication::{peers::Peers, record_key::RecordKind},
     },
 };
 
@@ -41,12 +41,8 @@ pub enum LeaseState {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ExclusiveReader<'a> {
-    /// The pagination cursor for continuing a list after this subscription.
-    pub key: &'a str,
-    /// The topic or the pattern.
-    pub topics: &'a str,
-    /// The name of the subscription.
-    pub name: &'a str,
+    /// Its topics and its name. As a text, this is the cursor for continuing a list after this subscription.
+    pub key: &'a ReaderKey,
     /// The live node that reads, if one does.
     pub node: Option<NodeId>,
     /// When its position or its node changed last.
@@ -58,11 +54,11 @@ pub struct ExclusiveReader<'a> {
 pub(in crate::proto) struct Exclusives {
     by_key: BTreeMap<SubscriptionKey, Exclusive>,
     /// The subscriptions by record name. If two have the same name, the older one reads.
-    named: BTreeMap<Arc<str>, BTreeSet<SubscriptionKey>>,
+    named: BTreeMap<ReaderKey, BTreeSet<SubscriptionKey>>,
     /// The subscriptions that ended while they were reading, each with its last position.
-    ended: Vec<(Arc<str>, Position)>,
+    ended: Vec<(ReaderKey, Position)>,
     /// The names whose lease requests wait for the answers of peers.
-    pub(in crate::proto) unanswered: BTreeSet<Arc<str>>,
+    pub(in crate::proto) unanswered: BTreeSet<ReaderKey>,
     /// Until when a new node waits for the peers that it expects.
     expects_peers_until: Option<Instant>,
     /// How many subscriptions are jobs, and read no messages.
@@ -71,20 +67,20 @@ pub(in crate::proto) struct Exclusives {
 
 #[derive(Debug)]
 struct Exclusive {
-    /// The name of the record.
-    name: Arc<str>,
+    /// The key of the record.
+    name: ReaderKey,
     lease: Lease,
 }
 
 impl Exclusives {
     /// Adds a subscription whose record is `name`.
-    pub(in crate::proto) fn insert(&mut self, key: SubscriptionKey, name: &Arc<str>) {
-        self.named.entry(Arc::clone(name)).or_default().insert(key);
-        self.by_key.insert(key, Exclusive { name: Arc::clone(name), lease: Lease::default() });
+    pub(in crate::proto) fn insert(&mut self, key: SubscriptionKey, name: &ReaderKey) {
+        self.named.entry(name.clone()).or_default().insert(key);
+        self.by_key.insert(key, Exclusive { name: name.clone(), lease: Lease::default() });
     }
 
     /// Counts a subscription that is about to be added, if it is a job.
-    pub(in crate::proto) fn count_job(&mut self, name: &str) {
+    pub(in crate::proto) fn count_job(&mut self, name: &ReaderKey) {
         self.job_count += usize::from(DurableReaders::is_job(name));
     }
 
@@ -96,12 +92,12 @@ impl Exclusives {
         self.by_key.is_empty()
     }
 
-    pub(in crate::proto) fn names(&self) -> Vec<Arc<str>> {
+    pub(in crate::proto) fn names(&self) -> Vec<ReaderKey> {
         self.named.keys().cloned().collect()
     }
 
     /// Returns the subscriptions that share a record, the oldest first.
-    pub(in crate::proto) fn named(&self, name: &str) -> Vec<SubscriptionKey> {
+    pub(in crate::proto) fn named(&self, name: &ReaderKey) -> Vec<SubscriptionKey> {
         self.named.get(name).into_iter().flatten().copied().collect()
     }
 
@@ -119,7 +115,7 @@ impl Exclusives {
     }
 
     /// Takes the names and last positions of the subscriptions that ended while they were reading.
-    pub(in crate::proto) fn take_ended(&mut self) -> Vec<(Arc<str>, Position)> {
+    pub(in crate::proto) fn take_ended(&mut self) -> Vec<(ReaderKey, Position)> {
         std::mem::take(&mut self.ended)
     }
 
@@ -177,19 +173,20 @@ impl Exclusives {
         }
     }
 
-    /// Lists the cluster's exclusive subscriptions whose keys sort after `after`, each with the live node that reads
-    /// it, if any. A key has the topics and the name, separated by a line break.
+    /// Lists the cluster's exclusive subscriptions that follow the cursor `after`, or all if that is no cursor.
     pub(in crate::proto) fn list<'a>(
         replica: &'a Replica,
         peers: &'a Peers,
         after: &str,
     ) -> impl Iterator<Item = ExclusiveReader<'a>> {
-        replica.records().of_kind(SUBSCRIPTION, after).filter_map(|(key, record, value)| {
-            let reader = ReaderRecord::decode(value)?;
-            let (topics, name) = key.trim_start_matches('\n').split_once('\n')?;
+        let last = ReaderKey::parse(after).map(RecordKey::Reader);
+        let first = last.map_or(Bound::Unbounded, Bound::Excluded);
+        replica.records().of_kind(RecordKind::Reader, first).filter_map(|(key, record)| {
+            let RecordKey::Reader(key) = key else { return None };
+            let reader = ReaderRecord::decode(record.value.as_ref()?)?;
             let is_live = |node| node == replica.origins().own() || peers.liveness.is_live(node);
             let node = Some(record.by.origin).filter(|&node| reader.is_taken && is_live(node));
-            Some(ExclusiveReader { key, topics, name, node, since: record.since })
+            Some(ExclusiveReader { key, node, since: record.since })
         })
     }
 }

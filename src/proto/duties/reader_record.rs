@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 
 use super::lease::LeaseRank;
-use crate::proto::{Position, Record, Replica, replication::records::SUBSCRIPTION};
+use crate::proto::{Position, ReaderKey, Record, RecordKey, Replica};
 
 /// The value of an exclusive subscription's replicated record.
 #[derive(Debug, Default, Eq, PartialEq)]
@@ -23,8 +23,8 @@ pub(in crate::proto) struct ReaderRecord {
 }
 
 impl ReaderRecord {
-    pub(in crate::proto) fn read(name: &str, replica: &Replica) -> Option<(Record, Self)> {
-        let (record, value) = replica.records().get(name)?;
+    pub(in crate::proto) fn read(reader: &ReaderKey, replica: &Replica) -> Option<(Record, Self)> {
+        let (record, value) = replica.records().get(&reader.record())?;
         let mut value = Self::decode(value)?;
         replica.strip(&mut value.ahead);
         Some((record.clone(), value))
@@ -38,17 +38,16 @@ impl ReaderRecord {
         Some(Self { handled, is_taken, epoch: LeaseRank::MAX_EPOCH.min(epoch), ahead })
     }
 
-    /// Merges two versions of an exclusive subscription's replicated record `name`: the local one and `arriving`.
+    /// Merges two versions of an exclusive subscription's replicated record: the local one and `arriving`.
     /// Returns the value of the higher-ranked one, with the highest epoch of both, and with the loser's further
-    /// progress in `ahead`. Returns `None` if there is nothing to merge, because the record is of another kind, or a
-    /// value is missing or unreadable. The winner's value then applies unchanged.
+    /// progress in `ahead`. Returns `None` if there is nothing to merge, because a value is missing or unreadable.
+    /// The winner's value then applies unchanged.
     pub(in crate::proto) fn merged(
-        name: &str,
+        key: &RecordKey,
         arriving: &Record,
         replica: &Replica,
     ) -> Option<Bytes> {
-        name.strip_prefix(SUBSCRIPTION)?;
-        let (local, _) = replica.records().get(name)?;
+        let (local, _) = replica.records().get(key)?;
         let (winner, loser) =
             if arriving.rank() > local.rank() { (arriving, local) } else { (local, arriving) };
         let mut value = Self::decode(winner.value.as_ref()?)?;

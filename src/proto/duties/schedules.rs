@@ -8,7 +8,7 @@
 //! delay and the period.
 
 use std::{
-    sync::Arc,
+    ops::Bound,
     time::{Duration, Instant},
 };
 
@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 
 use super::sweep_timer::PAUSE;
 use crate::{
-    id::{Cause, MessageId, PushKey, TopicName},
+    id::{Cause, MessageId, TopicName},
     message::Message,
     proto::{
-        Record, Records, Replica, membership::liveness::Liveness, replication::records::SCHEDULE,
-        tools::deadlines::Deadlines,
+        Record, RecordKey, Records, Replica, TimerKey, membership::liveness::Liveness,
+        replication::record_key::RecordKind, tools::deadlines::Deadlines, wire::marks::OwnKey,
     },
 };
 
@@ -56,12 +56,8 @@ pub(in crate::proto) struct ScheduleRecord {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Scheduled<'a> {
-    /// The pagination cursor for continuing a list after this message.
-    pub key: &'a str,
-    /// The topic.
-    pub topic: TopicName,
-    /// The name by which it is cancelled or replaced.
-    pub name: &'a str,
+    /// Its topic and its name. As a text, this is the cursor for continuing a list after this message.
+    pub key: &'a TimerKey,
     /// When it is published next.
     pub due: Instant,
     /// The interval between repetitions, if the message is periodic.
@@ -79,10 +75,10 @@ pub(in crate::proto) struct DueMessage {
     pub(in crate::proto) at: Instant,
 }
 
-/// This node's timers for scheduled messages, by the names of their records.
+/// This node's timers for scheduled messages, by their keys.
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Schedules {
-    timers: Deadlines<Arc<str>>,
+    timers: Deadlines<TimerKey>,
     /// When publishing resumes, if it is paused.
     resume_at: Option<Instant>,
 }
@@ -93,9 +89,9 @@ impl Schedules {
     }
 
     /// Notes when a message is due, after its record has changed.
-    pub(in crate::proto) fn handle_record(&mut self, name: &Arc<str>, records: &Records) {
+    pub(in crate::proto) fn handle_record(&mut self, name: &TimerKey, records: &Records) {
         match DueMessage::read(name, records) {
-            Some(due) => self.timers.set(Arc::clone(name), due.at),
+            Some(due) => self.timers.set(name.clone(), due.at),
             None => self.timers.clear(name),
         }
     }
@@ -105,8 +101,8 @@ impl Schedules {
         self.timers.next().map(|due| self.resume_at.map_or(due, |resume_at| due.max(resume_at)))
     }
 
-    /// Returns the name of the first timer that has expired.
-    pub(in crate::proto) fn expired(&self, now: Instant) -> Option<Arc<str>> {
+    /// Returns the first timer that has expired.
+    pub(in crate::proto) fn expired(&self, now: Instant) -> Option<TimerKey> {
         self.timers.due(now).cloned()
     }
 
@@ -115,7 +111,7 @@ impl Schedules {
     /// sets the timer again if it is too early. Returns `None` and clears the timer if the message is gone.
     pub(in crate::proto) fn check(
         &mut self,
-        name: &Arc<str>,
+        name: &TimerKey,
         records: &Records,
         liveness: &Liveness,
         now: Instant,
@@ -124,17 +120,17 @@ impl Schedules {
             self.timers.clear(name);
             return None;
         };
-        let publish_at = due.at + WAIT_PER_RANK * liveness.rank(name);
+        let publish_at = due.at + WAIT_PER_RANK * liveness.rank(&name.record().to_string());
         if publish_at > now {
             // This node's rank improves if others die, so check again within one `WAIT_PER_RANK`.
-            self.timers.set(Arc::clone(name), publish_at.min(now + WAIT_PER_RANK));
+            self.timers.set(name.clone(), publish_at.min(now + WAIT_PER_RANK));
             return None;
         }
         Some(due)
     }
 
     /// Tries a message again later, because it cannot be published now.
-    pub(in crate::proto) fn retry(&mut self, name: Arc<str>, now: Instant) {
+    pub(in crate::proto) fn retry(&mut self, name: TimerKey, now: Instant) {
         self.timers.set(name, now + WAIT_PER_RANK);
     }
 
@@ -155,46 +151,52 @@ impl Schedules {
         today: Duration,
         now: Instant,
     ) {
-        let records = replica.records().iter().filter(|(name, _)| name.starts_with(SCHEDULE));
-        let backdated_records = records.filter_map(|(name, record)| {
+        let records = replica.records().of_kind(RecordKind::Timer, Bound::Unbounded);
+        let backdated_records = records.filter_map(|(key, record)| {
             let (plan, _) = ScheduleRecord::decode(record.value.as_ref()?)?;
             let since = match stored_for(record.by) {
                 Some(time) => record.since.checked_sub(time)?,
                 None => now.checked_sub(today.saturating_sub(plan.set_at?))?,
             };
-            Some((Arc::clone(name), Record { since, ..record.clone() }))
+            Some((key.clone(), Record { since, ..record.clone() }))
         });
-        for (name, record) in backdated_records.collect::<Vec<_>>() {
-            replica.apply_record(&name, record);
+        for (key, record) in backdated_records.collect::<Vec<_>>() {
+            replica.apply_record(key, record);
         }
     }
 
-    /// Returns the scheduled messages whose keys follow `after`. A key is a topic, a line feed and a name. A record's `turn`
-    /// counts how often its message was published.
+    /// Returns the scheduled messages that follow the cursor `after`. A topic as the cursor begins with that
+    /// topic.
     pub(in crate::proto) fn list<'a>(
         records: &'a Records,
         after: &str,
     ) -> impl Iterator<Item = Scheduled<'a>> {
-        records.of_kind(SCHEDULE, after).filter_map(|(key, record, value)| {
-            let (ScheduleRecord { topic, delay, period, turn, .. }, _) =
-                ScheduleRecord::decode(value)?;
-            let (_, name) = key.split_once('\n')?;
-            Some(Scheduled { key, topic, name, due: record.since + delay, period, published: turn })
-        })
+        let first = match (TimerKey::parse(after), TopicName::parse_any(after)) {
+            (Some(last), _) => Bound::Excluded(last),
+            (None, Some(topic)) => Bound::Included(TimerKey::new(&topic, "")),
+            (None, None) => Bound::Unbounded,
+        };
+        records.of_kind(RecordKind::Timer, first.map(RecordKey::Timer)).filter_map(
+            |(key, record)| {
+                let RecordKey::Timer(key) = key else { return None };
+                let (plan, _) = ScheduleRecord::decode(record.value.as_ref()?)?;
+                let due = record.since + plan.delay;
+                Some(Scheduled { key, due, period: plan.period, published: plan.turn })
+            },
+        )
     }
 }
 
 impl DueMessage {
-    fn read(name: &str, records: &Records) -> Option<Self> {
-        let (record, value) = records.get(name)?;
+    fn read(name: &TimerKey, records: &Records) -> Option<Self> {
+        let (record, value) = records.get(&name.record())?;
         let (plan, message) = ScheduleRecord::decode(value)?;
         Some(Self { at: record.since + plan.delay, plan, message })
     }
 
     /// Returns the idempotency key with which every node would publish it.
     pub(in crate::proto) fn cause(&self) -> Cause {
-        let key = format!("{SCHEDULE}{} {}", self.plan.accepted, self.plan.turn);
-        Cause::published(PushKey::Named(key.into()))
+        OwnKey::timer(self.plan.accepted, self.plan.turn)
     }
 
     /// Returns the encoded record that schedules the next repetition of a message, or `None` if it is not periodic. The
@@ -261,11 +263,6 @@ impl ScheduleRecord {
             if plan.is_text { Message::from_utf8(body).ok()? } else { Message::binary(body) };
         is_valid.then_some((plan, message))
     }
-}
-
-/// Returns the name of the record for a message. No topic's name contains a line feed.
-pub(in crate::proto) fn record_of(topic: &TopicName, name: &str) -> Arc<str> {
-    format!("{SCHEDULE}{topic}\n{name}").into()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::{
     id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, SortKey, TopicName},
     message::{Message, TraceContext},
-    proto::{Recipients, Time, log::version::StateNotice, position::PAST},
+    proto::{Recipients, Time, log::version::StateNotice, position::PAST, wire::marks::OwnKey},
 };
 
 /// One published message, shared by all its readers.
@@ -109,9 +109,9 @@ impl Entry {
 
     /// Returns when the message was published, as the time since 1970, if the application has given it a key.
     pub fn keyed_at(&self) -> Option<Duration> {
-        let key = self.cause.as_ref()?.published_key()?;
-        let is_scheduled = matches!(key, PushKey::Named(name) if name.starts_with(crate::proto::replication::records::SCHEDULE));
-        (self.time != Time::NONE && !is_scheduled).then(|| self.time.since_1970())
+        let is_keyed = self.cause.as_ref()?.published_key().is_some();
+        let is_scheduled = self.own_key() == Some(OwnKey::Timer);
+        (self.time != Time::NONE && is_keyed && !is_scheduled).then(|| self.time.since_1970())
     }
 
     pub(in crate::proto) fn add_age(&mut self, age: Duration) {
@@ -191,11 +191,12 @@ impl Entry {
     /// Returns whether this stands for messages that were lost before they came to the topic: see
     /// [`Core::publish_gap`](crate::proto::Core::publish_gap). Its readers get a gap.
     pub fn is_gap(&self) -> bool {
-        let key = self.cause.as_ref().and_then(Cause::published_key);
-        let is_named =
-            |key: &PushKey| matches!(key, PushKey::Named(name) if name.starts_with(GAP_KEY));
         // If two nodes publish the same gap, the duplicate entry is emptied and is no gap.
-        self.to.are_none() && !self.message.is_empty() && key.is_some_and(is_named)
+        self.to.are_none() && !self.message.is_empty() && self.own_key() == Some(OwnKey::Gap)
+    }
+
+    fn own_key(&self) -> Option<OwnKey> {
+        self.cause.as_ref().and_then(OwnKey::of)
     }
 
     /// Returns the payload of a gap that only these readers get.
@@ -281,9 +282,6 @@ impl Entry {
             + trace
     }
 }
-
-/// The key prefix of an entry that [is a gap](Entry::is_gap).
-pub(in crate::proto) const GAP_KEY: &str = "exosphere-gap:";
 
 #[cfg(test)]
 mod tests {

@@ -8,10 +8,10 @@ use crate::id::TopicName;
 
 /// A pattern for names of topics. `*` matches any text, including slashes. As in a route, `{name}` matches any one
 /// segment, `{*name}` all further ones, and `{{` and `}}` a brace.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Pattern(Vec<Piece>);
 
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Piece {
     Text(String),
     /// Any text.
@@ -175,13 +175,13 @@ fn match_prefix<'a, 'b>(
 }
 
 /// The topics that a subscription reads.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 #[non_exhaustive]
 pub enum Selection {
-    /// One topic.
-    Topic(TopicName),
     /// All topics that match, now or later, except for the private topics of sessions.
     Pattern(Pattern),
+    /// One topic.
+    Topic(TopicName),
 }
 
 impl Selection {
@@ -190,6 +190,15 @@ impl Selection {
         match self {
             Self::Topic(name) => name == topic,
             Self::Pattern(pattern) => !topic.is_private() && pattern.matches(topic),
+        }
+    }
+}
+
+impl fmt::Display for Selection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Topic(topic) => write!(f, "{topic}"),
+            Self::Pattern(pattern) => write!(f, "{pattern}"),
         }
     }
 }

@@ -16,11 +16,11 @@ use std::{
 
 use crate::{
     id::{MessageId, PushKey, TopicName},
-    proto::{Entry, Threshold, time::Calendar},
+    proto::{Entry, Threshold, limits::REMEMBERED_FOR, time::Calendar},
 };
 
 /// How long a key is remembered.
-pub(crate) const KEPT_FOR: Duration = Duration::from_secs(600);
+pub(crate) const KEPT_FOR: Duration = REMEMBERED_FOR;
 
 /// Two messages with one key are the same only if they were published within this time. The rest of [`KEPT_FOR`] allows
 /// for the delays and clocks of nodes: one that forgets a key first must not publish a message that others drop.

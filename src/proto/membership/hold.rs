@@ -109,12 +109,6 @@ impl HeldQueues {
     }
 }
 
-/// Returns the key that is recorded as handled if a held call is given up. So the session's inbox carries that decision
-/// to its owner, which reports the drop.
-pub(crate) fn giving_up_of(call: &PushKey) -> PushKey {
-    PushKey::Named(format!("stale:{call}").into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::liveness::Liveness;
 use crate::{
     id::NodeId,
-    proto::{Records, SmallMap, replication::records::MEMBER},
+    proto::{RecordKey, Records, SmallMap},
 };
 
 /// The records of all members, and this node's part in them.
@@ -97,11 +97,10 @@ impl MemberRecords {
         }
     }
 
-    /// Reads the record `name` again, which has changed.
-    pub(crate) fn handle_record(&mut self, name: &str, records: &Records) {
-        let Some(node) = name.strip_prefix(MEMBER).and_then(|id| id.parse().ok()) else { return };
+    /// Reads the record of `node` again, which has changed.
+    pub(crate) fn handle_record(&mut self, node: NodeId, records: &Records) {
         let read = records
-            .get(name)
+            .get(&RecordKey::Member(node))
             .and_then(|(record, value)| Some((rmp_serde::from_slice(value).ok()?, record.since)));
         match read {
             Some(member) => self.all.insert(node, member),

@@ -15,11 +15,11 @@ use crate::message::Refusal;
 use crate::{
     id::{Answer, Cause, PushKey},
     message::Message,
-    proto::{CallOutcome, Threshold},
+    proto::{CallOutcome, Threshold, limits::REMEMBERED_FOR},
 };
 
 /// How long an answer is kept: as long as the key of its push.
-pub(in crate::proto) const KEPT_FOR: Duration = Duration::from_secs(600);
+pub(in crate::proto) const KEPT_FOR: Duration = REMEMBERED_FOR;
 
 /// How many answers of a session are kept: as many as keys. At the limit, the oldest is forgotten.
 const MAX_ANSWERS: usize = 1_024;

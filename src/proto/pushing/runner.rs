@@ -17,21 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     id::{MessageId, NodeId, PushKey},
-    proto::{Inbox, membership::liveness::Liveness},
+    proto::{Inbox, membership::liveness::Liveness, wire::marks::CallMark},
 };
 
 /// One run of a push: the node that has begun it, and a number that the node uses only once.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(transparent)]
 pub(crate) struct Runner(pub(crate) MessageId);
-
-impl Runner {
-    /// Returns the key that the runner records as handled if it leaves the push to another node. So the session's inbox
-    /// carries the resignation, also in snapshots.
-    pub(crate) fn resignation(self) -> PushKey {
-        PushKey::Named(format!("resigned:{}", self.0).into())
-    }
-}
 
 /// The pushes of one session that handlers are running.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -49,7 +41,9 @@ impl Running {
     pub(super) fn retain_live(&mut self, inbox: &Inbox, liveness: &Liveness, now: Instant) {
         self.0.retain(|(key, runner)| {
             let is_open = inbox.open().any(|push| push.key == *key);
-            is_open && liveness.is_live(runner.0.origin) && !inbox.has(&runner.resignation(), now)
+            is_open
+                && liveness.is_live(runner.0.origin)
+                && !inbox.has(&CallMark::Resigned(*runner).key(), now)
         });
     }
 

@@ -16,7 +16,7 @@ use std::{
 
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
-    proto::{Entry, Position, membership::liveness::hash, position::PAST},
+    proto::{Entry, Position, limits::REMEMBERED_FOR, membership::liveness::hash, position::PAST},
 };
 
 /// The bit that marks the number of a further entry.
@@ -33,7 +33,7 @@ const MAX_COUNT: u64 = u64::MAX >> 2;
 const MAX_FURTHER: usize = 128;
 
 /// How long a further entry is kept without a change. By then all nodes know that the client has those messages.
-const KEPT: Duration = Duration::from_secs(10 * 60);
+const KEPT: Duration = REMEMBERED_FOR;
 
 /// What one client has received, beyond its position in the topic of its path.
 #[derive(Debug)]

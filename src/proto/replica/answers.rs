@@ -17,7 +17,7 @@ use crate::{
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 use crate::{
     message::{Refusal, refusal::code},
-    proto::PushOutcome,
+    proto::{PushOutcome, wire::marks::CallMark},
 };
 
 impl Replica {
@@ -31,16 +31,16 @@ impl Replica {
         let Some(known) = known else { return PushOutcome::Pending };
         let is_open = self.is_open_push(session, key);
         let has =
-            |marker: Option<PushKey>| marker.is_some_and(|marker| known.inbox.has(&marker, now));
+            |mark: Option<CallMark<'_>>| mark.is_some_and(|mark| known.inbox.has(&mark.key(), now));
         match known.outcomes.get(key).map(|kept| PushOutcome::of(kept.kind, &kept.message)) {
             // While the push is open, another node may run its handler again.
             Some(PushOutcome::Refused { .. }) | None if is_open => PushOutcome::Pending,
             Some(outcome) => outcome,
-            None if has(key.temporary_failure_key()) => {
+            None if has(key.event_id().map(CallMark::FailedForNow)) => {
                 let reason = "the message has failed for now, and the reason is no longer known";
                 PushOutcome::Refused(Refusal::own(code::UNAVAILABLE, reason))
             }
-            None if has(key.failed()) => {
+            None if has(key.event_id().map(CallMark::Failed)) => {
                 let reason = "the message was refused, and the reason is no longer known";
                 PushOutcome::Refused(Refusal::own(code::REFUSED, reason))
             }

@@ -11,13 +11,9 @@ use crate::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
         Attribute, Attributes, CloseReason, Closed, Closure, Membership, Op, OpenPush, Position,
-        Presence, Recipients, Record, Records, SessionRecord, SessionState, Stamp, Threshold,
-        TopicKey, Topics,
-        duties::reader_record::ReaderRecord,
-        maps::Write,
-        pushing::outcomes::KeptAnswer,
-        replication::records::RECHECK,
-        wire::maps::{EntryName, WriteNumber},
+        Presence, Recipients, Record, RecordKey, Records, SessionRecord, SessionState, Stamp,
+        Threshold, TopicKey, Topics, duties::reader_record::ReaderRecord, maps::Write,
+        pushing::outcomes::KeptAnswer, replication::record_key::Merge,
     },
 };
 
@@ -58,38 +54,38 @@ impl Replica {
                     self.changes.push_back(Change::Detached(session));
                 }
             }
-            Op::SessionClosed { session, owner, reason } => {
-                self.apply_close(session, Closed { owner, reason, by: id }, None, now);
-            }
-            Op::ClosedKnowing { session, owner, reason, knew } => {
-                self.apply_close(session, Closed { owner, reason, by: id }, Some(knew), now);
+            Op::SessionClosed { session, owner, reason, knew } => {
+                self.apply_close(session, Closed { owner, reason, by: id }, knew, now);
             }
             Op::Departed { session, topic, left } => self.apply_departure(session, topic, left),
-            Op::Joined { session, epoch, topic, from } => {
-                self.merge_member(session, &topic, Membership::new(stamp(epoch), from));
-            }
-            Op::Chosen { session, epoch, topic, from, choice } => {
+            Op::Joined { session, epoch, topic, from, choice } => {
                 let member = Membership { choice, ..Membership::new(stamp(epoch), from) };
                 self.merge_member(session, &topic, member);
             }
             Op::Left { session, epoch, topic, until } => {
                 self.apply_leave(session, &topic, stamp(epoch), until);
             }
-            Op::Accepted { session, key, message } => {
-                self.apply_push(session, OpenPush::new(key, id, message), now);
-            }
-            Op::AcceptedWith { session, key, message, facts } => {
+            Op::Accepted { session, key, message, facts } => {
                 let push = OpenPush { facts, ..OpenPush::new(key, id, message) };
                 self.apply_push(session, push, now);
             }
-            Op::Handled { session, key } => self.apply_handled(session, &key, id, now),
-            Op::HandledWith { session, key, outcome } => {
+            Op::Handled { session, key, outcome } => {
                 self.apply_handled(session, &key, id, now);
-                self.keep_outcome(session, id, KeptAnswer::new(key, outcome), now);
+                if let Some(outcome) = outcome {
+                    self.keep_outcome(session, id, KeptAnswer::new(key, outcome), now);
+                }
             }
             Op::OutcomesConfirmed(sessions) => self.apply_confirmed_outcomes(&sessions),
-            Op::RecordSet { name, number, value } => {
-                self.apply_record_set(&name, Record { number, by: id, since: now, value }, now);
+            Op::MapChecked { name, number, write, view } => {
+                let write = Write { name, number, by: write };
+                self.map_checks.push_back(MapCheck { write, view, since: now });
+            }
+            Op::MapWritten { name, number, value } => {
+                let record = Record { number: number.0, by: id, since: now, value };
+                self.apply_map_write(&name, record, now);
+            }
+            Op::RecordSet { key, number, value } => {
+                self.apply_record_set(key, Record { number, by: id, since: now, value });
             }
             Op::Dismissed(dismissal) => {
                 self.changes.push_back(Change::Dismissed { dismissal, by: id.origin });
@@ -128,29 +124,24 @@ impl Replica {
         }
     }
 
-    /// Applies an operation that sets a record. The record's name says what it stands for.
-    fn apply_record_set(&mut self, name: &Arc<str>, record: Record, now: Instant) {
-        if let Some(name) = EntryName::parse(name) {
-            return self.apply_map_write(&name, record, now);
+    /// Applies an operation that sets a record. Of the decisions, only a recheck has no operation of its own.
+    fn apply_record_set(&mut self, key: RecordKey, record: Record) {
+        if let RecordKey::Recheck(recheck) = &key {
+            self.changes.push_back(Change::Rechecked(recheck.clone()));
         }
-        if let Some((name, by, view)) = EntryName::parse_check(name) {
-            let write = Write { name, number: WriteNumber(record.number), by };
-            return self.map_checks.push_back(MapCheck { write, view, since: now });
-        }
-        if name.starts_with(RECHECK) {
-            self.changes.push_back(Change::Rechecked { record: Arc::clone(name) });
-        }
-        self.apply_record(name, record);
+        self.apply_record(key, record);
     }
 
-    /// Merges a version of the replicated record `name`, and queues a change if the record has changed. For the record
-    /// of an exclusive subscription, the two versions are also combined into one value (`merged`).
-    pub(in crate::proto) fn apply_record(&mut self, name: &Arc<str>, record: Record) {
-        let merged = ReaderRecord::merged(name, &record, self);
-        let is_set = self.records.try_merge(name, record);
-        let is_amended = merged.is_some_and(|value| self.records.try_amend(name, &value));
+    /// Merges a version of a record by the rules of its kind, and queues a change if the record has changed.
+    pub(in crate::proto) fn apply_record(&mut self, key: RecordKey, record: Record) {
+        let merged = match key.kind().rules().merge {
+            Merge::HigherRank => None,
+            Merge::HigherRankWithProgress => ReaderRecord::merged(&key, &record, self),
+        };
+        let is_set = self.records.try_merge(&key, record);
+        let is_amended = merged.is_some_and(|value| self.records.try_amend(&key, &value));
         if is_set || is_amended {
-            self.changes.push_back(Change::RecordSet(Arc::clone(name)));
+            self.changes.push_back(Change::RecordSet(key));
         }
     }
 
@@ -208,7 +199,7 @@ impl Replica {
             if Threshold::EarlyOperations.is_crossed_if(self.early_ops.len() > MAX_EARLY) {
                 self.early_ops.pop_front();
             }
-        } else if let Op::Handled { key, .. } | Op::HandledWith { key, .. } = op {
+        } else if let Op::Handled { key, .. } = op {
             self.note_handled_later(session, key);
         }
     }

@@ -1,11 +1,11 @@
 //! The changes of the replica that the core acts on.
 
-use std::sync::Arc;
-
 use crate::{
     id::{MessageId, NodeId, PushKey, SessionId, TopicName},
     message::Message,
-    proto::{CloseReason, Dismissal, OpenPush, Position, SessionRecord, TopicKey},
+    proto::{
+        CloseReason, Dismissal, OpenPush, Position, Recheck, RecordKey, SessionRecord, TopicKey,
+    },
 };
 
 /// A change of the replica, for the core to act on.
@@ -55,10 +55,7 @@ pub enum Change {
         topics: Vec<TopicKey>,
     },
     /// The clients of a user must sign in again.
-    Rechecked {
-        /// The name of the record that says so.
-        record: Arc<str>,
-    },
+    Rechecked(Recheck),
     /// A snapshot has replaced dismissals that its sender has forgotten.
     DecisionsMissed,
     /// A session has lost its attachment.
@@ -96,7 +93,7 @@ pub enum Change {
         key: PushKey,
     },
     /// A record was set or removed.
-    RecordSet(Arc<str>),
+    RecordSet(RecordKey),
     /// The clients of a topic's sessions must connect again.
     Resumed(TopicName),
     /// Another node has retired origins that this one has not.

@@ -36,7 +36,12 @@ impl DeferredClose {
         let (by, knew) = self.operation.clone().filter(|&(by, _)| !have.covers(by))?;
         let closed = Closed { owner: self.owner, reason: self.reason, by };
         // The session's own parts say which pushes are handled.
-        Some(SnapshotPart::ClosedKnowing { session, closed, knew, handled: HandledKeys::default() })
+        Some(SnapshotPart::Closed {
+            session,
+            closed,
+            knew: Some(knew),
+            handled: HandledKeys::default(),
+        })
     }
 }
 
@@ -74,7 +79,12 @@ impl Replica {
             .filter(|(_, tombstone)| tombstone.knew.is_some() || !have.covers(tombstone.closed.by));
         let part = |(&session, tombstone): (&SessionId, &Tombstone)| {
             let handled = tombstone.handled.clone();
-            SnapshotPart::closing(session, tombstone.closed, tombstone.knew.clone(), handled)
+            SnapshotPart::Closed {
+                session,
+                closed: tombstone.closed,
+                knew: tombstone.knew.clone(),
+                handled,
+            }
         };
         let deferred = self.deferred_closes.iter().filter_map(|(&id, close)| close.part(id, have));
         needed.map(part).chain(deferred).collect()

@@ -18,6 +18,7 @@ use crate::{
     message::Message,
     proto::{
         Entry, Maps, Position, Recipients, Record,
+        limits::REMEMBERED_FOR,
         maps::{Write, order_of},
         tools::shared_map::Frozen,
         wire::maps::{EntryName, WriteNumber},
@@ -25,7 +26,7 @@ use crate::{
 };
 
 /// How long a check waits for operations that may never come.
-const CHECK_WAITS_FOR: Duration = Duration::from_secs(600);
+const CHECK_WAITS_FOR: Duration = REMEMBERED_FOR;
 
 /// A peer's question whether this node has removed a write.
 #[derive(Debug)]

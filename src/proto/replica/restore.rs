@@ -18,10 +18,9 @@ use super::{Change, Replica, maps::MapMerge, origins::Retirements};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        Dismissal, Entry, InboxMemory, OpenPush, Position, Record, Records, SessionState, Time,
+        Entry, InboxMemory, OpenPush, Position, Record, RecordKey, SessionState, Time,
         log::published_keys::KEPT_FOR,
-        replication::records::{Marker, RECHECK, RESUMED},
-        wire::{SnapshotPart, maps::EntryName},
+        wire::{Marker, SnapshotPart, maps::EntryName},
     },
 };
 
@@ -39,7 +38,9 @@ pub(in crate::proto) struct SnapshotMerge {
     /// The pushes collected so far for the last session in `named`.
     inbox: Option<(SessionId, InboxMemory, Vec<OpenPush>)>,
     /// The records in the parts that were merged so far.
-    records: BTreeSet<Arc<str>>,
+    records: BTreeSet<RecordKey>,
+    /// True once the marker has come that follows all records. The oldest stores have neither.
+    has_all_records: bool,
     maps: MapMerge,
     /// The effects of the decisions that the snapshot replaces. They follow once all sessions are known.
     missed: Vec<Change>,
@@ -61,8 +62,8 @@ impl Replica {
     /// Begins to merge a snapshot from a node that knew `view`. Returns `None` if this node already
     /// knows everything within it.
     ///
-    /// The sender's list of active and retired nodes is merged at once. It is the value of the record with the empty
-    /// name. `news` is `view` without the retired nodes. `try_complete_restore` merges the `parts` afterwards.
+    /// The sender's list of active and retired nodes is merged at once. `news` is `view` without the retired
+    /// nodes. `try_complete_restore` merges the `parts` afterwards.
     pub(in crate::proto) fn begin_restore(
         &mut self,
         view: Position,
@@ -74,7 +75,7 @@ impl Replica {
         let mut news = view.clone();
         self.strip(&mut news);
         let origins = parts.values().rev().find_map(|part| match part {
-            SnapshotPart::Record { name, value, .. } if name.is_empty() => value.as_deref(),
+            SnapshotPart::Marker(Marker::Origins(lists)) => Some(&lists[..]),
             _ => None,
         });
         let retired = self.merge_origins(origins.unwrap_or_default(), &mut news);
@@ -93,6 +94,7 @@ impl Replica {
             named,
             inbox,
             records,
+            has_all_records: false,
             maps: MapMerge::new(&self.maps),
             missed: Vec::new(),
         })
@@ -116,13 +118,6 @@ impl Replica {
                 }
                 return is_done;
             };
-            if matches!(part, SnapshotPart::Record { .. }) {
-                self.merge_inbox(restoring, now); // The part may concern the last session's pushes.
-                self.merge_suspended(&part, &restoring.news, now);
-            }
-            if let Some(value) = Marker::Maps.value_in(&part) {
-                self.maps.merge_marker(value);
-            }
             self.merge_part(restoring, part, now);
             merged += 1;
         }
@@ -140,11 +135,10 @@ impl Replica {
                 restoring.inbox = Some((id, InboxMemory::default(), Vec::new()));
                 self.merge_session(state, &restoring.view, now);
             }
-            SnapshotPart::Closed { session, closed } => {
-                let knew = None; // This kind of close does not say which pushes it covers.
+            SnapshotPart::Closed { session, closed, knew: knew @ None, .. } => {
                 self.apply_close(session, closed, knew, now)
             }
-            SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
+            SnapshotPart::Closed { session, closed, knew: Some(knew), handled } => {
                 self.merge_inbox(restoring, now); // The last session's pushes may defer this close.
                 self.merge_close(session, closed, knew, handled, now);
             }
@@ -177,14 +171,13 @@ impl Replica {
                     self.keys.learn((topic.clone(), key), id, age, now);
                 }
             }
-            SnapshotPart::Record { name, number, by, age, value } => {
-                let since = now.checked_sub(age).unwrap_or(now);
-                let record = Record { number, by, since, value };
-                if let Some(name) = EntryName::parse(&name) {
-                    return self.merge_map_record(restoring, &name, record);
-                }
-                self.merge_record(restoring, &name, record);
-                restoring.records.insert(name);
+            SnapshotPart::MapRecord { name, record } => {
+                self.merge_map_record(restoring, &name, record.received(now));
+            }
+            SnapshotPart::Marker(marker) => self.merge_marker(restoring, marker, now),
+            SnapshotPart::Record { key, record } => {
+                self.merge_inbox(restoring, now); // A member's record may hold the last session's pushes back.
+                self.merge_record(restoring, key, record.received(now));
             }
             SnapshotPart::Closure { topic, closure } => self.apply_closure(&topic, closure),
             SnapshotPart::Withdrawn { topic, id, from } => {
@@ -202,27 +195,35 @@ impl Replica {
         }
     }
 
+    fn merge_marker(&mut self, restoring: &mut SnapshotMerge, marker: Marker, now: Instant) {
+        self.merge_inbox(restoring, now); // The marker may concern the last session's pushes.
+        match marker {
+            Marker::Doubt(node, doubt) => self.merge_doubt(node, &doubt, &restoring.news, now),
+            Marker::EarlyOperation(frame) => {
+                self.merge_early_operation(&frame, &restoring.news, now)
+            }
+            Marker::ForgottenDecisions(forgotten) => {
+                if !self.knows(&forgotten) {
+                    restoring.missed.push(Change::DecisionsMissed);
+                }
+                self.records.forgotten_decisions.merge(&forgotten);
+            }
+            Marker::ForgottenWrites(forgotten) => self.maps.merge_forgotten(forgotten),
+            Marker::Origins(_) => restoring.has_all_records = true,
+            Marker::Unknown => {}
+        }
+    }
+
     /// Merges a record of a snapshot. Some records stand for a decision, such as a dismissal. If this node has missed
     /// that operation, its effect is queued in `restoring.missed`.
-    ///
-    /// Records with an empty name are markers, and are not stored. One of them says up to where the sender has
-    /// forgotten decisions.
-    fn merge_record(&mut self, restoring: &mut SnapshotMerge, name: &Arc<str>, record: Record) {
-        if let Some(forgotten) = Records::read_forgotten(name, &record) {
-            if !self.knows(&forgotten) {
-                restoring.missed.push(Change::DecisionsMissed);
-            }
-            self.records.forgotten_decisions.merge(&forgotten);
+    fn merge_record(&mut self, restoring: &mut SnapshotMerge, key: RecordKey, record: Record) {
+        restoring.records.insert(key.clone());
+        if !self.knew_before(restoring, record.by) {
+            restoring.missed.extend(decision_of(&key, record.by.origin));
+        } else if self.records.record(&key).is_none() {
+            return; // It was removed since, and its tombstone is gone.
         }
-        let is_known = self.knew_before(restoring, record.by);
-        // A known record that this node lacks was removed since. Its tombstone may be gone.
-        if name.is_empty() || is_known && !self.records.contains(name) {
-            return;
-        }
-        if !is_known {
-            restoring.missed.extend(decision_of(name, record.by.origin));
-        }
-        self.apply_record(name, record);
+        self.apply_record(key, record);
     }
 
     fn merge_map_record(
@@ -239,8 +240,7 @@ impl Replica {
     /// Compares some more of this node's own entries with those of the snapshot. Returns true if none is left.
     fn try_finish_maps(&mut self, restoring: &mut SnapshotMerge, at_most: usize) -> bool {
         let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
-        // Earlier versions send no records, not even the unnamed marker record.
-        restoring.records.is_empty()
+        !restoring.has_all_records
             || restoring.maps.try_finish(&mut self.maps, sender_knew, at_most)
     }
 
@@ -279,8 +279,7 @@ impl Replica {
         let mut named = std::mem::take(&mut restoring.named);
         named.sort_unstable();
         self.drop_absent(&named, &restoring.view, now);
-        if !restoring.records.is_empty() {
-            // Earlier versions send no records, not even the unnamed marker record.
+        if restoring.has_all_records {
             let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
             let gone = self.records.drop_absent(&restoring.records, sender_knew);
             self.changes.extend(gone.into_iter().map(Change::RecordSet));
@@ -434,15 +433,19 @@ fn knew(position: &Position, is_origin_retired: bool, id: MessageId) -> bool {
     position.covers(id) || is_origin_retired && position.get(id.origin) == Seq::FIRST
 }
 
-/// Returns the effect of the decision that the record `name` stands for, made by the node `by`: a topic was resumed, or
-/// a session or user was dismissed or rechecked. Returns `None` for any other record.
-fn decision_of(name: &str, by: NodeId) -> Option<Change> {
-    match name.strip_prefix(RESUMED) {
-        Some(topic) => TopicName::parse_any(topic).map(Change::Resumed),
-        None if name.starts_with(RECHECK) => Some(Change::Rechecked { record: name.into() }),
-        None => {
-            Dismissal::from_record_name(name).map(|dismissal| Change::Dismissed { dismissal, by })
+/// Returns the effect of the decision that a record stands for, if it stands for one. The node `by` has made it.
+fn decision_of(key: &RecordKey, by: NodeId) -> Option<Change> {
+    match key {
+        RecordKey::Dismissal(of_user) => {
+            Some(Change::Dismissed { dismissal: of_user.dismissal(), by })
         }
+        RecordKey::Recheck(recheck) => Some(Change::Rechecked(recheck.clone())),
+        RecordKey::Resumed(topic) => Some(Change::Resumed(topic.clone())),
+        RecordKey::Awake
+        | RecordKey::Member(_)
+        | RecordKey::Reader(_)
+        | RecordKey::Timer(_)
+        | RecordKey::Unknown(_) => None,
     }
 }
 

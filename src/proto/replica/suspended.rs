@@ -4,14 +4,15 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use super::Replica;
 use crate::{
     id::{MessageId, NodeId},
     proto::{
-        Op, Position,
+        Doubt, Op, Position,
         pushing::outcomes::KeptAnswer,
-        replication::{doubts::Doubt, records::Marker},
-        wire::{Encoded, Frame, SnapshotPart},
+        wire::{Encoded, Frame, Marker},
     },
 };
 
@@ -20,9 +21,9 @@ impl Replica {
     /// handled is in doubt, so its client gets the outcome.
     pub(in crate::proto) fn suspend(&mut self, id: MessageId, op: Op, now: Instant) -> Op {
         match op {
-            Op::HandledWith { session, key, outcome } if self.doubts.has(id.origin) => {
+            Op::Handled { session, key, outcome: Some(outcome) } if self.doubts.has(id.origin) => {
                 self.keep_outcome(session, id, KeptAnswer::new(key.clone(), outcome), now);
-                self.doubts.suspend(id, Op::Handled { session, key })
+                self.doubts.suspend(id, Op::Handled { session, key, outcome: None })
             }
             op => self.doubts.suspend(id, op),
         }
@@ -36,27 +37,34 @@ impl Replica {
         }
     }
 
-    /// Returns the suspended operations as parts of a snapshot.
-    pub(in crate::proto) fn suspended_parts(&self) -> impl Iterator<Item = SnapshotPart> {
+    /// Returns the suspended operations as markers of a snapshot.
+    pub(in crate::proto) fn suspended_markers(&self) -> impl Iterator<Item = Marker> {
         // A push follows a claim in its own journal. So its session is not late, but has ended.
-        let is_push = |op: &Op| matches!(op, Op::Accepted { .. } | Op::AcceptedWith { .. });
-        let early = self.early_ops.iter().filter(move |(.., op)| !is_push(op));
+        let early = self.early_ops.iter().filter(|(.., op)| !matches!(op, Op::Accepted { .. }));
         let early = early.map(|(_, id, op)| Encoded::op(*id, op).to_bytes());
-        early.map(|frame| Marker::EarlyOperation.part(frame)).chain(self.doubts.parts())
+        early.map(Marker::EarlyOperation).chain(self.doubts.markers())
     }
 
-    /// Takes over the suspended operations of a snapshot's part, if it has any that are new here. `news` covers the
+    /// Takes over an operation of a snapshot that waits for its session, if it is new here. `news` covers the
     /// operations that the snapshot replaces.
-    pub(super) fn merge_suspended(&mut self, part: &SnapshotPart, news: &Position, now: Instant) {
-        if let Some(frame) = Marker::EarlyOperation.value_in(part)
-            && let Ok(Frame::Operation { id, op, .. }) = Frame::decode(frame)
+    pub(super) fn merge_early_operation(&mut self, frame: &Bytes, news: &Position, now: Instant) {
+        if let Ok(Frame::Operation { id, op, .. }) = Frame::decode(frame)
             && op.concerned().is_some()
             && news.covers(id)
             && !self.known.covers(id)
         {
             self.fold(id, op, now);
         }
-        let Some((node, doubt)) = Doubt::read(part) else { return };
+    }
+
+    /// Takes over a snapshot's doubt about the journal of `node`, with its operations that are new here.
+    pub(super) fn merge_doubt(
+        &mut self,
+        node: NodeId,
+        doubt: &Doubt,
+        news: &Position,
+        now: Instant,
+    ) {
         let first_new = self.known.get(node);
         // The doubt about a retired node is not passed on, so that restarts cannot prolong it for ever.
         if news.get(node) > first_new {

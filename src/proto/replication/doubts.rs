@@ -13,10 +13,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::records::Marker;
 use crate::{
     id::{MessageId, NodeId, PushKey, Seq, SessionId},
-    proto::{Op, Position, SmallMap, wire::SnapshotPart},
+    proto::{Op, Position, SmallMap, wire::Marker},
 };
 
 /// The most operations of one node that can be in doubt. Further ones take effect at once.
@@ -35,7 +34,9 @@ impl Doubts {
     /// Returns the operation to apply in place of `op`: [`Op::Unknown`] if `op` is set aside, or else `op` itself.
     pub(in crate::proto) fn suspend(&mut self, id: MessageId, op: Op) -> Op {
         match (op, self.0.get_mut(&id.origin)) {
-            (Op::Handled { session, key }, Some(doubt)) if doubt.handled.len() < MAX_DOUBTED => {
+            (Op::Handled { session, key, outcome: None }, Some(doubt))
+                if doubt.handled.len() < MAX_DOUBTED =>
+            {
                 doubt.handled.push((id.seq, session, key));
                 Op::Unknown
             }
@@ -69,15 +70,15 @@ impl Doubts {
         self.0.iter().flat_map(|(&node, doubt)| doubt.operations(node).map(|(id, _)| id))
     }
 
-    /// Returns the doubts as parts of a snapshot.
-    pub(in crate::proto) fn parts(&self) -> impl Iterator<Item = SnapshotPart> {
-        self.0.iter().map(|(&node, doubt)| doubt.part(node))
+    /// Returns the doubts as markers of a snapshot.
+    pub(in crate::proto) fn markers(&self) -> impl Iterator<Item = Marker> {
+        self.0.iter().map(|(&node, doubt)| Marker::Doubt(node, doubt.clone()))
     }
 }
 
 /// The doubt about one node's journal. Among the records of a store, one that misses nothing marks its end.
-#[derive(Debug, Default, Deserialize, Serialize)]
-pub(in crate::proto) struct Doubt {
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Doubt {
     /// The operations that the journal depends on, and that this node gave up waiting for.
     pub(in crate::proto) missing: Position,
     /// The journal's `Handled` operations since then.
@@ -89,15 +90,10 @@ impl Doubt {
         Self { missing, handled: Vec::new() }
     }
 
-    /// Reads a [`part`](Self::part). Returns `None` for any other.
-    pub(in crate::proto) fn read(part: &SnapshotPart) -> Option<(NodeId, Self)> {
-        rmp_serde::from_slice(Marker::Doubt.value_in(part)?).ok()
-    }
-
-    /// Returns this doubt about `node` as a part of a snapshot.
-    pub(in crate::proto) fn part(&self, node: NodeId) -> SnapshotPart {
-        let value = rmp_serde::to_vec(&(node, self)).expect("writing to memory does not fail");
-        Marker::Doubt.part(value.into())
+    /// Returns how much memory the contents take, in bytes.
+    pub(in crate::proto) fn cost(&self) -> usize {
+        let keys: usize = self.handled.iter().map(|(.., key)| key.cost()).sum();
+        self.missing.cost() + size_of_val(&self.handled[..]) + keys
     }
 
     /// Returns the operations of `node` that are set aside.
@@ -106,7 +102,7 @@ impl Doubt {
         node: NodeId,
     ) -> impl Iterator<Item = (MessageId, Op)> {
         self.handled.iter().cloned().map(move |(seq, session, key)| {
-            (MessageId::new(node, seq), Op::Handled { session, key })
+            (MessageId::new(node, seq), Op::Handled { session, key, outcome: None })
         })
     }
 }

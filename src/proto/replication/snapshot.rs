@@ -32,14 +32,13 @@ use std::{
     vec,
 };
 
-use super::records::Marker;
 use crate::{
     id::{SessionId, TopicName},
     proto::{
         Entry, Membership, Position, Record, Replica, Threshold,
         replica::KnownSession,
         tools::shared_map::Frozen,
-        wire::{Encoded, SnapshotPart},
+        wire::{AgedRecord, Encoded, Marker, SnapshotPart, maps::EntryName},
     },
 };
 
@@ -149,7 +148,8 @@ impl Snapshot {
 
     fn next_map_part(&mut self) -> Option<SnapshotPart> {
         let (name, record) = self.maps.next()?;
-        Some(record.into_part(name, self.made_at))
+        let name = EntryName::parse(&name).expect("a map has only the names of entries");
+        Some(SnapshotPart::MapRecord { name, record: AgedRecord::of(record, self.made_at) })
     }
 
     /// Queues the parts of one session: the session with its memberships, its inbox, and its open pushes.
@@ -254,8 +254,14 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
     let closures =
         closures.map(|(topic, closure)| SnapshotPart::Closure { topic: topic.clone(), closure });
     let records = replica.records().iter();
-    let records = records.map(|(name, record)| record.clone().into_part(Arc::clone(name), now));
-    let mark = Marker::Origins.part(replica.encode_origins());
+    let records = records.map(|(key, record)| SnapshotPart::Record {
+        key: key.clone(),
+        record: AgedRecord::of(record.clone(), now),
+    });
+    let markers = replica.records().marker().into_iter().chain(replica.maps().marker());
+    let markers = markers
+        .chain(replica.suspended_markers())
+        .chain([Marker::Origins(replica.encode_origins())]);
     let end = SnapshotPart::End { view: replica.known().clone() };
     lost.chain(passed)
         .chain(last)
@@ -263,10 +269,8 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
         .chain(closures)
         .chain(key_parts(replica, now))
         .chain(records)
-        .chain(replica.records().forgotten_part())
-        .chain(replica.maps().marker())
-        .chain(replica.suspended_parts())
-        .chain([mark, end])
+        .chain(markers.map(SnapshotPart::Marker))
+        .chain([end])
         .collect()
 }
 

@@ -9,16 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::{id::NodeId, proto::SmallMap};
 
-/// The attribute of a session that the application has ended, and whose last pushes are still being handled.
-pub(in crate::proto) const ENDED: &str = "exosphere.ended";
-
-/// The attribute of a session whose client has said that it is done, and whose last pushes are still being handled.
-pub(in crate::proto) const DONE: &str = "exosphere.done";
-
-/// The attribute of a session that a handler of its own has dismissed, and that only waits for that handler's answer. It
-/// joins no topic and accepts no push. The value names the handler's node.
-pub(in crate::proto) const SPARED: &str = "exosphere.spared";
-
 /// The attributes of a session, by name.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(from = "Vec<Row>", into = "Vec<Row>")]

@@ -5,15 +5,15 @@
 //! request may be old if it has waited for the node to catch up, or through a pause of the node. A weak claim ends no
 //! connection for good.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use crate::{
     id::{Epoch, NodeId},
-    proto::{Attribute, Attributes, Membership, Position, Presence, SessionState, Stamp},
+    proto::{
+        Attribute, Attributes, Membership, Position, Presence, SessionState, Stamp,
+        wire::marks::SessionFlag,
+    },
 };
-
-/// The attribute that has the epoch of a session's last weak claim.
-const WEAK: &str = "exosphere.weak";
 
 /// The claim by which a node has a session for one of its connections.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,9 +48,9 @@ impl ConnectionClaim {
     /// Marks the claim that `node` is about to make of `state` as weak.
     pub(crate) fn mark_weak(state: &mut SessionState, node: NodeId) {
         let epoch = state.session.claim.epoch.next();
-        let value = Some(Arc::from(epoch.to_string()));
-        let mark = Attribute { number: epoch.get(), node, value };
-        state.attributes.merge(&Attributes::of(WEAK.into(), mark));
+        let flag = SessionFlag::WeakClaim(epoch);
+        let mark = Attribute { number: epoch.get(), node, value: Some(flag.value().into()) };
+        state.attributes.merge(&Attributes::of(flag.name().into(), mark));
     }
 
     /// Notes that this node had heard of a higher claim before it made its own. That claim is a rival, not a successor.
@@ -97,7 +97,7 @@ impl ConnectionClaim {
         is_away: bool,
     ) -> LostClaimAction {
         let epoch = winner.session.claim.epoch;
-        let is_weak = winner.attributes.get(WEAK).is_some_and(|weak| **weak == epoch.to_string());
+        let is_weak = winner.attributes.has(SessionFlag::WeakClaim(epoch));
         if winner.session.presence != Presence::Attached {
             LostClaimAction::Reclaim // The winner has taken the session over without a client.
         } else if is_away || !is_weak && self.successor == Some(winner.session.claim) {

@@ -3,13 +3,13 @@
 //! The node that the application calls ends the sessions that it knows. Every other node does the same for its own
 //! sessions when it applies the operation. So a session that has just begun elsewhere does not escape.
 
-use std::time::Instant;
+use std::{ops::Bound, sync::Arc, time::Instant};
 
 use crate::{
     id::{Principal, SessionId, TopicName},
     proto::{
-        Close, CloseCode, CloseReason, Replica, SessionRecord,
-        replication::records::{DISMISSAL, Records},
+        Close, CloseCode, CloseReason, RecordKey, Records, Replica, SessionRecord,
+        replication::record_key::RecordKind,
     },
 };
 
@@ -48,27 +48,15 @@ impl Dismissal {
         Self { whom, close: Close::new(close.code, reason.to_owned()) }
     }
 
-    /// Returns the name of the record that stands for the dismissal of a person. Only a principal can contain the
-    /// separator, and it comes last.
-    pub(in crate::proto) fn record(&self) -> Option<String> {
+    /// Returns the key of the record that stands for the dismissal of a person.
+    pub(in crate::proto) fn record(&self) -> Option<RecordKey> {
         let Dismissed::Person { principal, topic } = &self.whom else { return None };
-        let (code, reason) = (self.close.code.get(), self.close.reason.replace('\n', " "));
-        let topic = topic.as_ref().map_or("", TopicName::as_str);
-        Some(format!("{DISMISSAL}{code}\n{reason}\n{topic}\n{}", principal.as_str()))
-    }
-
-    /// Parses a user's dismissal from the name of its replicated [record](Self::record). After the prefix, the name has
-    /// four lines: the close code, the reason, the topic (empty for all topics) and the user. Returns `None` for any
-    /// other name.
-    pub(in crate::proto) fn from_record_name(name: &str) -> Option<Self> {
-        let mut fields = name.strip_prefix(DISMISSAL)?.splitn(4, '\n');
-        let code =
-            CloseCode::from_number(fields.next()?.parse().ok()?).unwrap_or(CloseCode::Forbidden);
-        let close = Close::new(code, fields.next()?.to_owned());
-        let topic = fields.next().filter(|topic| !topic.is_empty());
-        let topic = topic.map(TopicName::parse).transpose().ok()?;
-        let principal = Principal::new(fields.next()?).ok()?;
-        Some(Self::new(Dismissed::Person { principal, topic }, &close))
+        Some(RecordKey::Dismissal(UserDismissal {
+            user: principal.name_only(),
+            topic: topic.clone(),
+            code: self.close.code.get(),
+            reason: self.close.reason.replace('\n', " ").into(),
+        }))
     }
 
     /// Returns the latest recorded dismissal that may have ended a session, and when it was made.
@@ -97,11 +85,13 @@ impl Dismissal {
         person: &Principal,
         records: &Records,
     ) -> impl Iterator<Item = (Self, Instant)> {
-        let candidates =
-            records.times(DISMISSAL).filter(move |(name, _)| name.ends_with(person.as_str()));
-        let parsed = candidates.filter_map(|(name, at)| Some((Self::from_record_name(name)?, at)));
-        parsed.filter(move |(dismissal, _)| {
-            matches!(&dismissal.whom, Dismissed::Person { principal, .. } if principal == person)
+        records.of_kind(RecordKind::Dismissal, Bound::Unbounded).filter_map(move |(key, record)| {
+            match key {
+                RecordKey::Dismissal(of_user) if of_user.user == *person => {
+                    Some((of_user.dismissal(), record.since))
+                }
+                _ => None,
+            }
         })
     }
 
@@ -133,6 +123,26 @@ impl Dismissal {
     }
 }
 
+/// The dismissal of a user, as the key of the record by which snapshots carry it.
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct UserDismissal {
+    pub(in crate::proto) user: Principal,
+    pub(in crate::proto) topic: Option<TopicName>,
+    /// The number of the close code, which may be one of a later version.
+    pub(in crate::proto) code: u16,
+    /// It has no line feed.
+    pub(in crate::proto) reason: Arc<str>,
+}
+
+impl UserDismissal {
+    /// Returns the decision. An unknown close code becomes `Forbidden`.
+    pub(in crate::proto) fn dismissal(&self) -> Dismissal {
+        let whom = Dismissed::Person { principal: self.user.clone(), topic: self.topic.clone() };
+        let code = CloseCode::from_number(self.code).unwrap_or(CloseCode::Forbidden);
+        Dismissal::new(whom, &Close::new(code, self.reason.to_string()))
+    }
+}
+
 /// What a dismissal means for one session.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Consequence<'a> {
@@ -149,7 +159,9 @@ mod tests {
         for topic in [None, TopicName::parse("/a").ok()] {
             let whom = Dismissed::Person { principal: Principal::new("a\nb").unwrap(), topic };
             let dismissal = Dismissal::new(whom, &Close::new(CloseCode::Forbidden, "removed"));
-            assert_eq!(Dismissal::from_record_name(&dismissal.record().unwrap()), Some(dismissal));
+            let name = dismissal.record().unwrap().to_string();
+            let RecordKey::Dismissal(read) = RecordKey::parse(&name) else { panic!("{name}") };
+            assert_eq!(read.dismissal(), dismissal);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! All of it travels in ordinary pushes and answers, so it is stored, ordered and repeated as they are. A push is an
 //! [`Envelope`] if it is bytes that begin with [`MAGIC`]. Only nodes whose hello has `"channels": true` open one.
-//! `proto-notes.md` describes each field.
+//! `docs/internals/client-protocol.md` describes each field.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};

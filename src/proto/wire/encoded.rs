@@ -5,7 +5,7 @@ use std::{cell::Cell, ops::Deref, time::Duration};
 use bytes::Bytes;
 use serde::{Serialize, de::IgnoredAny};
 
-use super::{Hello, PREFIX_BYTES, SnapshotPart, flag, kind};
+use super::{AgedRecord, Hello, Marker, PREFIX_BYTES, SnapshotPart, flag, kind};
 use crate::{
     id::{Cause, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
     message::Message,
@@ -135,10 +135,7 @@ impl Encoded {
     pub fn op(id: MessageId, op: &Op) -> Self {
         let head = |kind| Head::new(kind).flag(flag::OPERATION).place(id.origin, id.seq);
         match op {
-            Op::Accepted { session, key, message } => {
-                head(kind::ACCEPTED).fields(2).push_key(*session, key).message(message)
-            }
-            Op::AcceptedWith { session, key, message, facts } => {
+            Op::Accepted { session, key, message, facts } => {
                 head(kind::ACCEPTED).fields(2).push_key(*session, key).push(message, *facts)
             }
             Op::AttributeSet { session, name, number, value } => {
@@ -146,10 +143,10 @@ impl Encoded {
             }
             Op::Dismissed(dismissal) => head(kind::DISMISSED).dismissal(dismissal),
             Op::Follows { after } => head(kind::FOLLOWS).array(&(after,)).end(),
-            Op::Handled { session, key } => {
+            Op::Handled { session, key, outcome: None } => {
                 head(kind::HANDLED).fields(2).push_key(*session, key).end()
             }
-            Op::HandledWith { session, key, outcome } => {
+            Op::Handled { session, key, outcome: Some(outcome) } => {
                 let head = head(kind::HANDLED).fields(2).push_key(*session, key);
                 head.fields(1).number(outcome.kind.index().into()).content(&outcome.message)
             }
@@ -157,10 +154,10 @@ impl Encoded {
             Op::Departed { session, topic, left } => {
                 head(kind::DEPARTED).array(&(session, topic, left)).end()
             }
-            Op::Joined { session, epoch, topic, from } => {
+            Op::Joined { session, epoch, topic, from, choice: Choice::UNRECORDED } => {
                 head(kind::JOINED).array(&(session, epoch, topic, from)).end()
             }
-            Op::Chosen { session, epoch, topic, from, choice } => head(kind::JOINED)
+            Op::Joined { session, epoch, topic, from, choice } => head(kind::JOINED)
                 .array(&(session, epoch, topic, from))
                 .array(&(choice.bits(),))
                 .end(),
@@ -170,17 +167,22 @@ impl Encoded {
             Op::Published { topic, to, message, cause } => {
                 head(kind::PUBLISHED).published(topic, to, cause.as_ref(), message)
             }
-            Op::RecordSet { name, number, value } => {
-                let head = head(kind::RECORD_SET).array(&(name, number, value.is_some()));
-                head.payload(value.clone().unwrap_or_default())
+            Op::MapChecked { name, number, write, view } => {
+                head(kind::RECORD_SET).record_set(&name.check_of(*write, view), number.0, None)
+            }
+            Op::MapWritten { name, number, value } => {
+                head(kind::RECORD_SET).record_set(name.text(), number.0, value.as_ref())
+            }
+            Op::RecordSet { key, number, value } => {
+                head(kind::RECORD_SET).record_set(&key.to_string(), *number, value.as_ref())
             }
             Op::Retired { ends } => head(kind::RETIRED).array(&(ends,)).end(),
             Op::Resumed { topic } => head(kind::RESUMED).array(&(topic,)).end(),
             Op::SessionClaimed(state) => head(kind::SESSION_CLAIMED).session(state).end(),
-            Op::SessionClosed { session, owner, reason } => {
+            Op::SessionClosed { session, owner, reason, knew: None } => {
                 head(kind::SESSION_CLOSED).array(&(session, owner, reason)).end()
             }
-            Op::ClosedKnowing { session, owner, reason, knew } => {
+            Op::SessionClosed { session, owner, reason, knew: Some(knew) } => {
                 head(kind::SESSION_CLOSED).array(&(session, owner, reason)).array(&(knew,)).end()
             }
             Op::SessionDetached { session, epoch, why } => {
@@ -203,12 +205,13 @@ impl Encoded {
         // Several kinds of parts begin as an empty `Lost` part, and differ in the arrays that follow.
         let nothing_lost = |topic: &str| head(kind::SNAPSHOT_LOST).array(&(topic, Position::new()));
         let no_keys = |topic: &str| nothing_lost(topic).array(&[(); 0]);
+        let nothing_passed = || no_keys(NO_TOPIC).array(&(Position::new(),));
         match part {
             SnapshotPart::Session(state) => head(kind::SNAPSHOT_SESSION).session(state).end(),
-            SnapshotPart::Closed { session, closed } => {
+            SnapshotPart::Closed { session, closed, knew: None, .. } => {
                 head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).end()
             }
-            SnapshotPart::ClosedKnowing { session, closed, knew, handled } => {
+            SnapshotPart::Closed { session, closed, knew: Some(knew), handled } => {
                 head(kind::SNAPSHOT_CLOSED).array(&(session, closed)).covered_pushes(knew, handled)
             }
             SnapshotPart::Lost { topic, before } => {
@@ -227,10 +230,12 @@ impl Encoded {
                 let latest = last.last().map(|(id, _)| id);
                 no_keys(topic).array(&(Position::new(), latest)).array(last).end()
             }
-            SnapshotPart::Record { name, number, by, age, value } => {
-                let nothing_passed = no_keys(NO_TOPIC).array(&(Position::new(),));
-                let head = nothing_passed.array(&(name, number, by, age, value.is_some()));
-                head.payload(value.clone().unwrap_or_default())
+            SnapshotPart::MapRecord { name, record } => {
+                nothing_passed().record(name.text(), record)
+            }
+            SnapshotPart::Marker(marker) => nothing_passed().marker(marker),
+            SnapshotPart::Record { key, record } => {
+                nothing_passed().record(&key.to_string(), record)
             }
             SnapshotPart::Withdrawn { topic, id, from } => {
                 head(kind::SNAPSHOT_WITHDRAWN).array(&(topic, id, from)).end()
@@ -391,6 +396,24 @@ impl Head {
             Dismissed::Person { principal, topic } => (None, Some(principal), topic.as_ref()),
         };
         self.array(&(session, principal, topic, close.code.get(), &close.reason)).end()
+    }
+
+    /// Ends the frame of an operation that sets the record `name`, or removes it.
+    fn record_set(self, name: &str, number: u64, value: Option<&Bytes>) -> Encoded {
+        self.array(&(name, number, value.is_some())).payload(value.cloned().unwrap_or_default())
+    }
+
+    /// Ends the frame of a snapshot's record.
+    fn record(self, name: &str, AgedRecord { number, by, age, value }: &AgedRecord) -> Encoded {
+        let head = self.array(&(name, number, by, age, value.is_some()));
+        head.payload(value.clone().unwrap_or_default())
+    }
+
+    /// Ends the frame of a marker, which is a record without a name.
+    fn marker(self, marker: &Marker) -> Encoded {
+        let (number, value) = marker.encode();
+        let by = MessageId::new(NodeId::from_bits(0), Seq::FIRST);
+        self.record("", &AgedRecord { number, by, age: Duration::ZERO, value: Some(value) })
     }
 
     /// Ends the frame of a close with the pushes that it has covered.

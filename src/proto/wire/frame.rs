@@ -9,8 +9,9 @@ use bytes::{Buf, Bytes};
 use serde::Deserialize;
 
 use super::{
-    ClaimAnswer, ClaimQuery, Encoded, Header, Hello, PREFIX_BYTES, SnapshotPart, WireError, flag,
-    frequent, kind,
+    AgedRecord, ClaimAnswer, ClaimQuery, Encoded, Header, Hello, Marker, PREFIX_BYTES,
+    SnapshotPart, WireError, flag, frequent, kind,
+    maps::{EntryName, WriteNumber},
 };
 use crate::{
     id::{Answer, MessageId, NodeId, Principal, PushKey, Seq, SessionId, TopicName},
@@ -18,7 +19,7 @@ use crate::{
     proto::{
         CallOutcome, Choice, Close, CloseCode, Dismissal, Dismissed, Entry, Fleeting, HandledKeys,
         InboxMemory, Mark, Op, OpenPush, PartialConfirmation, Position, Post, Posted, PushFacts,
-        Released, Tick, Time,
+        RecordKey, Released, Tick, Time,
         progress::Report,
         pushing::outcomes::KeptAnswer,
         pushing::repeats::{EarlierEvent, EarlierEvents, EventKind},
@@ -245,7 +246,7 @@ fn read_op(
         kind::ACCEPTED => {
             let (session, key) = header.read()?;
             let (message, facts) = read_pushed(header, payload, is_text)?;
-            Op::accepting(session, key, message, facts)
+            Op::Accepted { session, key, message, facts }
         }
         kind::ATTRIBUTE_SET => {
             let (session, name, number, value) = header.read()?;
@@ -261,10 +262,8 @@ fn read_op(
         }
         kind::JOINED => {
             let (session, epoch, topic, from) = header.read()?;
-            match header.read_optional().map(|(bits,)| Choice::from_bits(bits)) {
-                Some(choice) => Op::Chosen { session, epoch, topic, from, choice },
-                None => Op::Joined { session, epoch, topic, from },
-            }
+            let (bits,) = header.read_optional().unwrap_or_default();
+            Op::Joined { session, epoch, topic, from, choice: Choice::from_bits(bits) }
         }
         kind::LEFT => {
             let (session, epoch, topic, until) = header.read()?;
@@ -274,7 +273,8 @@ fn read_op(
         kind::SESSION_CLAIMED => Op::SessionClaimed(header.read_session()?),
         kind::SESSION_CLOSED => {
             let (session, owner, reason) = header.read()?;
-            Op::closing(session, owner, reason, header.read_optional().map(|(knew,)| knew))
+            let knew = header.read_optional().map(|(knew,)| knew);
+            Op::SessionClosed { session, owner, reason, knew }
         }
         kind::SESSION_DETACHED => {
             let (session, epoch, why) = header.read::<(_, _, u8)>()?;
@@ -282,7 +282,7 @@ fn read_op(
         }
         kind::RECORD_SET => {
             let (name, number, is_set) = header.read::<(_, _, bool)>()?;
-            Op::RecordSet { name, number, value: is_set.then_some(payload) }
+            record_op(&name, number, is_set.then_some(payload))
         }
         kind::RETIRED => Op::Retired { ends: header.read::<(_,)>()?.0 },
         kind::RESUMED => Op::Resumed { topic: header.read::<(_,)>()?.0 },
@@ -299,14 +299,36 @@ fn read_op(
     })
 }
 
+/// Returns the operation that setting the record `name` stands for.
+fn record_op(name: &Arc<str>, number: u64, value: Option<Bytes>) -> Op {
+    if let Some(name) = EntryName::parse(name) {
+        Op::MapWritten { name, number: WriteNumber(number), value }
+    } else if let Some((name, write, view)) = EntryName::parse_check(name) {
+        Op::MapChecked { name, number: WriteNumber(number), write, view }
+    } else {
+        Op::RecordSet { key: RecordKey::parse(name), number, value }
+    }
+}
+
+/// Returns the part of a snapshot that the record `name` stands for.
+fn record_part(name: &Arc<str>, record: AgedRecord) -> SnapshotPart {
+    if name.is_empty() {
+        SnapshotPart::Marker(Marker::decode(record.number, record.value.unwrap_or_default()))
+    } else if let Some(name) = EntryName::parse(name) {
+        SnapshotPart::MapRecord { name, record }
+    } else {
+        SnapshotPart::Record { key: RecordKey::parse(name), record }
+    }
+}
+
 /// Decodes the record of a handled push, which may have its outcome.
 fn read_handled(header: &mut Header<'_>, payload: Bytes, is_text: bool) -> Result<Op, WireError> {
     let (session, key) = header.read()?;
     let Some(kind) = header.read_optional().and_then(|(index,)| Answer::of_index(index)) else {
-        return Ok(Op::Handled { session, key });
+        return Ok(Op::Handled { session, key, outcome: None });
     };
     let outcome = CallOutcome { kind, message: read_message(payload, is_text)? };
-    Ok(Op::HandledWith { session, key, outcome })
+    Ok(Op::Handled { session, key, outcome: Some(outcome) })
 }
 
 /// Decodes a published message. Old stores have neither its time nor its age.
@@ -348,7 +370,7 @@ fn read_part(
             let (knew, handled) = header.read_optional().unzip();
             let mut handled: HandledKeys = handled.unwrap_or_default();
             handled.complete(header.read_optional());
-            SnapshotPart::closing(session, closed, knew, handled)
+            SnapshotPart::Closed { session, closed, knew, handled }
         }
         kind::SNAPSHOT_LOST => {
             let (topic, before) = header.read()?;
@@ -372,7 +394,10 @@ fn read_part(
             let Some((name, number, by, age, is_set)) = header.read_optional() else {
                 return Ok(SnapshotPart::Passed { topic, before });
             };
-            SnapshotPart::Record { name, number, by, age, value: bool::then_some(is_set, payload) }
+            record_part(
+                &name,
+                AgedRecord { number, by, age, value: bool::then_some(is_set, payload) },
+            )
         }
         kind::SNAPSHOT_WITHDRAWN => {
             let (topic, id, from) = header.read()?;

@@ -36,7 +36,7 @@ pub(super) fn read_op(
             let (session, key) = fields.push()?;
             fields.skip(&[NIL, ARRAY + 1])?; // It has no trace.
             let facts = PushFacts::from_bits(fields.number()?.try_into().ok()?);
-            Op::accepting(session, key, message()?, facts)
+            Op::Accepted { session, key, message: message()?, facts }
         }
         kind::PUBLISHED => {
             fields.skip(&[ARRAY + 3])?;
@@ -53,7 +53,7 @@ pub(super) fn read_op(
             let (session, key) = fields.push()?;
             fields.skip(&[ARRAY + 1])?;
             let kind = Answer::of_index(fields.number()?.try_into().ok()?)?;
-            Op::HandledWith { session, key, outcome: CallOutcome { kind, message: message()? } }
+            Op::Handled { session, key, outcome: Some(CallOutcome { kind, message: message()? }) }
         }
         _ => return None,
     };
@@ -128,9 +128,14 @@ mod tests {
         let cause = Some(Cause::new(session, key.clone(), number as u32)).filter(|_| number > 1);
         let event = Time::from_bits(number).stamp(message.clone());
         [
-            Op::accepting(session, key.clone(), message.clone(), PushFacts::of_key(&key)),
+            Op::Accepted {
+                session,
+                key: key.clone(),
+                message: message.clone(),
+                facts: PushFacts::of_key(&key),
+            },
             Op::Published { topic, to: Recipients::Everyone, message: event, cause },
-            Op::HandledWith { session, key, outcome: CallOutcome::answer(Some(message)) },
+            Op::Handled { session, key, outcome: Some(CallOutcome::answer(Some(message))) },
         ]
     }
 

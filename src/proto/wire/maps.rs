@@ -30,7 +30,7 @@ pub(crate) fn is_event(message: &[u8]) -> bool {
 }
 
 /// A topic and one key of its map.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct EntryName {
     topic: TopicName,
     /// The name of the record.
@@ -45,12 +45,13 @@ impl EntryName {
 
     /// Reads the name of a record. Returns `None` if it belongs to no map.
     pub(in crate::proto) fn parse(record: &Arc<str>) -> Option<Self> {
-        let topic = TopicName::parse(topic_in(record)?).ok()?;
+        let (topic, _) = record.strip_prefix(MAP)?.split_once('\n')?;
+        let topic = TopicName::parse(topic).ok()?;
         Some(Self { topic, text: Arc::clone(record) })
     }
 
     /// Reads the name of a record that [checks](Self::check_of) a write.
-    pub(in crate::proto) fn parse_check(record: &str) -> Option<(Self, MessageId, Position)> {
+    pub(super) fn parse_check(record: &str) -> Option<(Self, MessageId, Position)> {
         let (write, rest) = record.strip_prefix(CHECK)?.split_once(' ')?;
         let (view, name) = rest.split_once(' ')?;
         Some((Self::parse(&name.into())?, write.parse().ok()?, Position::parse_token(view).ok()?))
@@ -70,8 +71,8 @@ impl EntryName {
 
     /// Returns the name of the record that asks peers whether they have removed a write of this key. A peer can answer
     /// once it knows `view`.
-    pub(in crate::proto) fn check_of(&self, write: MessageId, view: &Position) -> Arc<str> {
-        format!("{CHECK}{write} {} {}", view.token(), self.text).into()
+    pub(super) fn check_of(&self, write: MessageId, view: &Position) -> String {
+        format!("{CHECK}{write} {} {}", view.token(), self.text)
     }
 
     /// Returns the event that tells clients of a `value` in JSON, or of a removal.
@@ -98,14 +99,9 @@ impl EntryName {
     }
 }
 
-/// Returns the topic of a record that belongs to a map.
-pub(in crate::proto) fn topic_in(record: &str) -> Option<&str> {
-    Some(record.strip_prefix(MAP)?.split_once('\n')?.0)
-}
-
 /// The version number of a map's record: the microseconds of its [`Time`], and then six bits for its kind.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::proto) struct WriteNumber(pub(in crate::proto) u64);
+pub struct WriteNumber(pub(in crate::proto) u64);
 
 impl WriteNumber {
     const KIND_BITS: u32 = 6;

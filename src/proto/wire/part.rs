@@ -1,14 +1,18 @@
 //! The parts of a snapshot.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 
+use super::{Marker, maps::EntryName};
 use crate::{
     id::{MessageId, PushKey, SessionId, TopicName},
     proto::{
-        Closed, Closure, Entry, HandledKeys, InboxMemory, OpenPush, Position, Recipients,
-        SessionState, Time,
+        Closed, Closure, Entry, HandledKeys, InboxMemory, OpenPush, Position, Recipients, Record,
+        RecordKey, SessionState, Time,
     },
 };
 
@@ -22,16 +26,10 @@ pub enum SnapshotPart {
         session: SessionId,
         /// How it ended.
         closed: Closed,
-    },
-    /// Does the same as `Closed`, and says which pushes the close has covered. Earlier versions read it as that.
-    ClosedKnowing {
-        /// The session.
-        session: SessionId,
-        /// How it ended.
-        closed: Closed,
-        /// The pushes that operations before this position have accepted are handled, or were dropped on purpose.
-        knew: Position,
-        /// The last pushes that are handled, whichever operations have accepted them.
+        /// The pushes that operations before this position have accepted are handled, or were dropped on purpose. Old
+        /// stores have closes without it.
+        knew: Option<Position>,
+        /// The last pushes that are handled, whichever operations have accepted them. Frames have them only with `knew`.
         handled: HandledKeys,
     },
     /// The state of a topic that is closed, or was closed and is open again.
@@ -83,6 +81,15 @@ pub enum SnapshotPart {
         /// Messages before this may be missing.
         before: Position,
     },
+    /// An entry of a map, or its removal.
+    MapRecord {
+        /// The topic and the key.
+        name: EntryName,
+        /// The last write.
+        record: AgedRecord,
+    },
+    /// A fact about the sender's replica as a whole.
+    Marker(Marker),
     /// A message that is still kept.
     Message {
         /// The message's topic.
@@ -106,16 +113,10 @@ pub enum SnapshotPart {
     },
     /// A record, or its removal.
     Record {
-        /// The name of the record.
-        name: Arc<str>,
-        /// The version number of the value.
-        number: u64,
-        /// The operation that set it.
-        by: MessageId,
-        /// How long ago it was set.
-        age: Duration,
-        /// The value, if the record was not removed.
-        value: Option<Bytes>,
+        /// What the record is about.
+        key: RecordKey,
+        /// Its last version.
+        record: AgedRecord,
     },
     /// A session of any owner.
     Session(SessionState),
@@ -134,26 +135,13 @@ impl SnapshotPart {
     /// How much memory every part takes in addition to its contents, in bytes.
     const OVERHEAD_BYTES: usize = 512;
 
-    /// Returns the snapshot's part for a session that has ended. With `knew`, the part also says which pushes the close
-    /// has covered: those accepted before that position, and the keys in `handled`. Without it, `handled` is ignored.
-    pub(in crate::proto) fn closing(
-        session: SessionId,
-        closed: Closed,
-        knew: Option<Position>,
-        handled: HandledKeys,
-    ) -> Self {
-        match knew {
-            Some(knew) => Self::ClosedKnowing { session, closed, knew, handled },
-            None => Self::Closed { session, closed },
-        }
-    }
-
     /// Returns how much memory the part takes, in bytes. The result may be too high, but not too low.
     pub(in crate::proto) fn cost(&self) -> usize {
         let name = |topic: &TopicName| topic.as_str().len();
         let rest = match self {
-            Self::Closed { .. } => 0,
-            Self::ClosedKnowing { knew, handled, .. } => knew.cost() + handled.cost(),
+            Self::Closed { knew, handled, .. } => {
+                knew.as_ref().map_or(0, Position::cost) + handled.cost()
+            }
             Self::Closure { topic, .. } | Self::LastDropped { topic, .. } => name(topic),
             Self::Dropped { topic, last } => name(topic) + size_of_val(&last[..]),
             Self::End { view } => view.cost(),
@@ -165,14 +153,49 @@ impl SnapshotPart {
             Self::Lost { topic, before } | Self::Passed { topic, before } => {
                 name(topic) + before.cost()
             }
+            Self::MapRecord { name, record } => name.text().len() + record.cost(),
+            Self::Marker(marker) => marker.cost(),
             Self::Message { entry, .. } => entry.cost(),
             Self::Push { push, .. } => push.message.len(),
-            Self::Record { name, value, .. } => name.len() + value.as_ref().map_or(0, Bytes::len),
+            Self::Record { key, record } => key.to_string().len() + record.cost(),
             Self::Session(state) => state.cost(),
             Self::Withdrawn { topic, from, .. } => {
                 name(topic) + size_of::<SessionId>() * from.named()
             }
         };
         Self::OVERHEAD_BYTES + rest
+    }
+}
+
+/// A [`Record`] in a snapshot. It has an age in place of an instant, which only one process understands.
+#[derive(Clone, Debug)]
+#[expect(clippy::exhaustive_structs, reason = "any values are right")]
+pub struct AgedRecord {
+    /// The version number of the value.
+    pub number: u64,
+    /// The operation that set it.
+    pub by: MessageId,
+    /// How long ago it was set.
+    pub age: Duration,
+    /// The value, if the record was not removed.
+    pub value: Option<Bytes>,
+}
+
+impl AgedRecord {
+    /// Returns a record with its age at `now`. Without `now`, its age is zero.
+    pub(in crate::proto) fn of(record: Record, now: Option<Instant>) -> Self {
+        let Record { number, by, since, value } = record;
+        let age = now.map_or(Duration::ZERO, |now| now.saturating_duration_since(since));
+        Self { number, by, age, value }
+    }
+
+    /// Returns the record, as a node keeps it that receives it `now`.
+    pub(in crate::proto) fn received(self, now: Instant) -> Record {
+        let Self { number, by, age, value } = self;
+        Record { number, by, since: now.checked_sub(age).unwrap_or(now), value }
+    }
+
+    fn cost(&self) -> usize {
+        self.value.as_ref().map_or(0, Bytes::len)
     }
 }

@@ -154,7 +154,7 @@ impl Dialect {
             user: feed.hub().gate().key_of(holder.principal.as_ref()),
             closes: self.announces_close,
             bound: holder.browser.is_some() && feed.is_bound(),
-            recheck: feed.hub().read(|core| core.latest_recheck(session).map(str::to_owned)),
+            recheck: feed.hub().read(|core| core.latest_recheck(session).map(|id| id.to_string())),
             ended: sign_out.map(|close| (close.code.get(), close.reason.into_owned())),
             subscribed: resumed.then(|| feed.subscribed()),
             cluster: location

@@ -60,7 +60,7 @@ fn a_join_that_has_overtaken_its_session_outlasts_restarts() {
     let mut node = Node::new();
     let epoch = Epoch::default();
     let from = Position::new();
-    node.receive(ABSENT, Op::Joined { session: SESSION, epoch, topic: topic("/a"), from });
+    node.receive(ABSENT, Op::Joined { session: SESSION, epoch, topic: topic("/a"), from, choice: Default::default() });
     node.restart();
     node.restart();
     node.receive_session();
@@ -89,7 +89,7 @@ fn the_last_push_of_a_page_that_has_often_reloaded_is_remembered() {
     let last = PushKey::Counted { epoch: 0, number: 1 };
     let earlier = (1..50).map(|epoch| PushKey::Counted { epoch, number: 2 });
     for key in earlier.chain([last.clone()]) {
-        node.receive(OWNER, Op::Handled { session: SESSION, key });
+        node.receive(OWNER, Op::Handled { session: SESSION, key, outcome: None });
     }
     node.restart();
     node.restart();
@@ -153,11 +153,11 @@ impl Node {
 
     fn receive_handled_call(&mut self, number: u64) {
         self.receive_push(call(number));
-        self.receive(OWNER, Op::Handled { session: SESSION, key: call(number) });
+        self.receive(OWNER, Op::Handled { session: SESSION, key: call(number), outcome: None });
     }
 
     fn receive_push(&mut self, key: PushKey) {
-        self.receive(OWNER, Op::Accepted { session: SESSION, key, message: "call".into() });
+        self.receive(OWNER, Op::Accepted { session: SESSION, key, message: "call".into(), facts: Default::default() });
     }
 
     /// Receives the next operation of `origin`, on the link to `OWNER`.

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 
-use super::{SLICE, calendar, millis, subscription_report};
+use super::{calendar, millis, subscription_report};
 use crate::{
     api::{
         reports::{StreamReport, TopicDetails, TopicLimits},
@@ -116,15 +116,11 @@ fn limits(core: &Core, name: &TopicName) -> TopicLimits {
     }
 }
 
-/// Returns the exclusive subscriptions to a topic, and those among the first [`SLICE`] to patterns that match it.
+/// Returns the exclusive subscriptions to a topic, and to patterns that match it.
 fn subscriptions(core: &Core, name: &TopicName) -> Vec<SubscriptionReport> {
     let calendar = calendar();
-    let own = core.view().exclusive_readers_after(name.as_str());
-    let own = own.take_while(|reader| reader.topics == name.as_str());
-    // The keys of subscriptions to patterns begin with a line feed, so they come first.
-    let patterns = core.view().exclusive_readers_after("").take(SLICE);
-    let patterns = patterns.take_while(|reader| reader.key.starts_with('\n'));
-    let readers = own.chain(patterns.filter(|reader| matches(reader.topics, name)));
+    let readers = core.view().exclusive_readers_after("");
+    let readers = readers.filter(|reader| reader.key.topics.includes(name));
     readers.take(MAX_TASKS.get()).map(|reader| subscription_report(&reader, &calendar)).collect()
 }
 

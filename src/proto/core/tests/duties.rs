@@ -8,7 +8,7 @@ use super::{ALL, Core, CoreLimits, Nodes, management::tell, session, topic};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        History, Op, Reading, Replica, Selection, StartAt, SubscriptionKey,
+        History, Op, Reading, Replica, Selection, StartAt, SubscriptionKey, TimerKey,
         wire::{Encoded, Frame},
     },
 };
@@ -191,24 +191,41 @@ fn a_periodic_message_stays_cancelled_after_a_long_partition() {
 fn a_snapshot_neither_revives_nor_keeps_a_deleted_record() {
     let now = Nodes::new([]).now;
     let fresh = || Replica::new(NodeId::from_bits(9), CoreLimits::default().log);
-    let apply = |replica: &mut Replica, (node, seq), name: &str, value: Option<&'static str>| {
+    let timer = |name| TimerKey::new(&topic(), name).record();
+    let apply = |replica: &mut Replica, (node, seq), name, value: Option<&'static str>| {
         let value = value.map(Bytes::from);
-        let op = Op::RecordSet { name: name.into(), number: seq + 1, value };
+        let op = Op::RecordSet { key: timer(name), number: seq + 1, value };
         replica.apply(MessageId::new(NodeId::from_bits(node), Seq::new(seq)), op, now);
     };
     let [mut here, mut behind, mut other] = [fresh(), fresh(), fresh()];
     for replica in [&mut here, &mut behind, &mut other] {
-        apply(replica, (1, 0), "schedule a", Some("m"));
+        apply(replica, (1, 0), "a", Some("m"));
     }
-    apply(&mut here, (1, 1), "schedule a", None);
+    apply(&mut here, (1, 1), "a", None);
     here.sweep_tombstones(now + Duration::from_secs(3_600));
     assert_eq!(here.records().iter().count(), 0);
     tell(&here, &mut behind, now);
-    assert!(behind.records().get("schedule a").is_none(), "no record is left");
-    apply(&mut other, (2, 0), "schedule b", Some("m"));
+    assert!(behind.records().get(&timer("a")).is_none(), "no record is left");
+    apply(&mut other, (2, 0), "b", Some("m"));
     tell(&other, &mut here, now);
-    let known = ["schedule a", "schedule b"].map(|name| here.records().get(name).is_some());
+    let known = ["a", "b"].map(|name| here.records().get(&timer(name)).is_some());
     assert_eq!(known, [false, true]);
+}
+
+#[test]
+fn a_list_of_scheduled_messages_continues_after_a_message_or_from_a_topic() {
+    let mut nodes = Nodes::new([1]);
+    let (now, core) = (nodes.now, nodes.get(1));
+    for (topic, name) in [("/b", "x"), ("/a", "x"), ("/b", "")] {
+        let topic = crate::id::TopicName::parse(topic).unwrap();
+        core.publish_later((&topic, name), &"m".into(), STEP, None, now).unwrap();
+    }
+    let after = |cursor| {
+        Vec::from_iter(core.view().scheduled_after(cursor).map(|message| message.key.to_string()))
+    };
+    assert_eq!(after(""), ["/a\nx", "/b\n", "/b\nx"]);
+    assert_eq!(after("/b"), ["/b\n", "/b\nx"]);
+    assert_eq!(after("/b\n"), ["/b\nx"]);
 }
 
 #[test]
@@ -252,7 +269,8 @@ fn missed_periods_are_skipped_and_an_unreadable_schedule_is_ignored() {
     nodes.get(1).publish_later(later, &"m".into(), period, Some(period), now).unwrap();
     let two = NodeId::from_bits(2);
     let id = MessageId::new(two, nodes.get(2).replica().applied().get(two));
-    let op = Op::RecordSet { name: "schedule ?".into(), number: 1, value: Some(Bytes::from("?")) };
+    let key = TimerKey::new(&topic(), "?").record();
+    let op = Op::RecordSet { key, number: 1, value: Some(Bytes::from("?")) };
     let encoded = Encoded::op(id, &op);
     nodes.get(1).handle_frame(two, Frame::Operation { id, op, encoded }, now);
     nodes.settle();

@@ -314,7 +314,7 @@ fn a_session_stays_closed_if_its_claim_arrives_after_the_close() {
     nodes.attach(1);
     let state = nodes.get(1).replica().state_of(session()).unwrap();
     let (owner, reason) = (NodeId::from_bits(1), CloseReason::Client);
-    let close = Op::SessionClosed { session: session(), owner, reason };
+    let close = Op::SessionClosed { session: session(), owner, reason, knew: None };
     let mut replica = Replica::new(NodeId::from_bits(1), CoreLimits::default().log);
     for (origin, op) in (1..).zip([close, Op::SessionClaimed(state)]) {
         replica.apply(MessageId::new(NodeId::from_bits(origin), Seq::FIRST), op, nodes.now);

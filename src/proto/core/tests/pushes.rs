@@ -271,7 +271,12 @@ fn the_acceptance_of_a_push_comes_before_its_effects_on_all_nodes() {
     let mut nodes = Nodes::new([1, 2]);
     nodes.attach(2);
     let id = MessageId::new(NodeId::from_bits(9), Seq::FIRST);
-    let op = Op::Accepted { session: session(), key: key(1), message: Message::from("p") };
+    let op = Op::Accepted {
+        session: session(),
+        key: key(1),
+        message: Message::from("p"),
+        facts: Default::default(),
+    };
     let (encoded, now) = (Encoded::op(id, &op), nodes.now);
     let frame = Frame::Operation { id, op, encoded };
     nodes.get(2).handle_frame(NodeId::from_bits(1), frame, now);
@@ -464,7 +469,12 @@ fn a_push_stays_unhandled_if_the_message_of_its_handler_was_lost() {
             nodes.get(3).handle_frame(from, Frame::Operation { id, op, encoded }, now);
         };
         hear(&mut nodes, two, follows, Op::Follows { after: effect });
-        hear(&mut nodes, two, handled, Op::Handled { session: session(), key: key(1) });
+        hear(
+            &mut nodes,
+            two,
+            handled,
+            Op::Handled { session: session(), key: key(1), outcome: None },
+        );
         nodes.kill(1);
         nodes.kill(2);
         nodes.pass(Duration::from_secs(20), Duration::from_millis(500));

@@ -111,7 +111,11 @@ fn a_doubt_ends_once_a_node_without_operations_is_forgotten() {
     let mut nodes = cluster([1, 2, 3]);
     let [one, two] = [1, 2].map(NodeId::from_bits);
     let follows = Op::Follows { after: MessageId::new(one, Seq::FIRST) };
-    let handled = Op::Handled { session: session(), key: PushKey::Counted { epoch: 1, number: 1 } };
+    let handled = Op::Handled {
+        session: session(),
+        key: PushKey::Counted { epoch: 1, number: 1 },
+        outcome: None,
+    };
     for (seq, op) in (0..).zip([follows, handled]) {
         let (id, now) = (MessageId::new(two, Seq::new(seq)), nodes.now);
         let encoded = Encoded::op(id, &op);

@@ -87,9 +87,7 @@ fn a_session_ends_if_a_later_snapshot_lacks_it() {
     core.close(session(), CloseReason::Application, now);
     // The sender has forgotten the tombstone.
     let mut parts = parts_of(core);
-    parts.retain(|part| {
-        !matches!(part, SnapshotPart::Closed { .. } | SnapshotPart::ClosedKnowing { .. })
-    });
+    parts.retain(|part| !matches!(part, SnapshotPart::Closed { .. }));
     assert!(copy.restore(core.replica().known(), parts, now));
     assert!(copy.session(session()).is_none());
 }
@@ -154,17 +152,18 @@ fn the_answer_to_a_keyed_push_outlasts_its_message_and_its_node() {
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 #[test]
 fn a_failure_whose_answer_is_forgotten_still_says_whether_it_may_pass() {
-    use crate::proto::PushOutcome;
+    use crate::proto::{PushOutcome, wire::marks::CallMark};
 
     let mut nodes = Nodes::new([1]);
     nodes.attach(1);
     let (now, core) = (nodes.now, nodes.get(1));
     for (id, may_pass) in [(7, false), (8, true)] {
         let key = PushKey::event(id, 1);
-        let markers =
-            [Some(key.clone()), key.failed(), key.temporary_failure_key().filter(|_| may_pass)];
-        for marker in markers.iter().flatten() {
-            core.note_push(session(), marker, now);
+        let event = key.event_id().unwrap();
+        core.note_push(session(), &key, now);
+        core.note_push(session(), &CallMark::Failed(event).key(), now);
+        if may_pass {
+            core.note_push(session(), &CallMark::FailedForNow(event).key(), now);
         }
         let outcome = core.replica().outcome(session(), &key, now);
         assert!(matches!(outcome, PushOutcome::Refused(why) if why.is_temporary() == may_pass));

@@ -1,7 +1,7 @@
 //! Tests of session takeovers: what the new owner learns from the previous one, and how long it waits for that.
 
 use super::*;
-use crate::proto::{Detachment, Parting, Released};
+use crate::proto::{Detachment, Parting};
 
 /// Goal: the node to which a client moves learns whether the client has lost its connection to the last one,
 /// even if it claims the session before it can know, or before the last one has noticed.

@@ -23,7 +23,13 @@ fn a_join_that_arrives_after_its_departure_has_no_effect() {
     nodes.attach(1);
     let state = nodes.get(1).replica().state_of(session()).unwrap();
     let epoch = state.session.claim.epoch;
-    let join = Op::Joined { session: session(), epoch, topic: topic(), from: Position::new() };
+    let join = Op::Joined {
+        session: session(),
+        epoch,
+        topic: topic(),
+        from: Position::new(),
+        choice: Default::default(),
+    };
     let left = Stamp::new(epoch, NodeId::from_bits(2), Seq::new(1));
     let departure = Op::Departed { session: session(), topic: topic(), left };
     let mut replica = Replica::new(NodeId::from_bits(9), CoreLimits::default().log);

@@ -17,9 +17,7 @@ use std::{
 use super::TopicLog;
 use crate::{
     id::{Cause, MessageId, NodeId, Seq, SessionId},
-    proto::{
-        Entry, Position, Time, log::published_keys::TWINS_WITHIN, replication::records::SCHEDULE,
-    },
+    proto::{Entry, Position, Time, log::published_keys::TWINS_WITHIN, wire::marks::OwnKey},
 };
 
 /// The bookkeeping with which a log keeps its entries in order.
@@ -274,8 +272,8 @@ impl TopicLog {
 /// Returns whether a message counts as new although one with its cause was published `before`. The application may
 /// use a key again once the key is forgotten.
 fn is_new_again(cause: &Cause, before: Duration) -> bool {
-    let is_of_application = |key: &_| !ToString::to_string(key).starts_with(SCHEDULE);
-    before >= TWINS_WITHIN && cause.published_key().is_some_and(is_of_application)
+    let is_scheduled = OwnKey::of(cause) == Some(OwnKey::Timer);
+    before >= TWINS_WITHIN && cause.published_key().is_some() && !is_scheduled
 }
 
 fn hash(cause: &Cause) -> u64 {

@@ -10,13 +10,13 @@ use std::{
 use rustc_hash::FxBuildHasher;
 
 use super::reserve_first;
-use crate::proto::Threshold;
+use crate::proto::{Threshold, limits::REMEMBERED_FOR};
 
 /// How many named pushes are remembered. At the limit, the first one is forgotten.
 pub(super) const MAX_NAMED: usize = 1_024;
 
 /// How long a named push is remembered.
-pub(super) const NAMED_FOR: Duration = Duration::from_secs(600);
+pub(super) const NAMED_FOR: Duration = REMEMBERED_FOR;
 
 /// Names of accepted pushes, the oldest first.
 #[derive(Clone, Debug, Default)]

@@ -48,7 +48,7 @@ impl Peers {
         replica: &Replica,
         now: Instant,
     ) {
-        if matches!(op, Op::RecordSet { .. } | Op::SessionClaimed(_)) && !op.may_wait() {
+        if matches!(op, Op::MapChecked { .. } | Op::RecordSet { .. } | Op::SessionClaimed(_)) {
             self.batching.urgent = id.seq.next();
         }
         let linked = self.all.values().filter(|peer| peer.linked).count();
@@ -60,7 +60,7 @@ impl Peers {
             return self.send_batch();
         }
         let mut unplaced = Unplaced { copies: copies.max(1), readers: Vec::new(), message: None };
-        if let Some(topic) = op.topic().as_deref() {
+        if let Some(topic) = op.topic() {
             let mut readers = self.readers_of(topic, MAX_SCANNED_SESSIONS, replica);
             for (&node, peer) in &self.all {
                 if peer.linked && !peer.accepts_batches && !readers.contains(&node) {

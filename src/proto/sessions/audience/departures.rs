@@ -75,9 +75,9 @@ impl RecentDepartures {
         now: Instant,
     ) {
         let (id, left_topic) = match op {
-            Op::SessionDetached { session, .. }
-            | Op::SessionClosed { session, .. }
-            | Op::ClosedKnowing { session, .. } => (*session, None),
+            Op::SessionDetached { session, .. } | Op::SessionClosed { session, .. } => {
+                (*session, None)
+            }
             // An adoption detaches the session of a dead node.
             Op::SessionClaimed(claimed) if claimed.session.presence != Presence::Attached => {
                 (claimed.session.id, None)
