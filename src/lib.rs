@@ -9,7 +9,7 @@
 //! # #[cfg(feature = "live")]
 //! # mod hello {
 //! use axum::{Router, response::Html, routing::get};
-//! use exosphere::{Node, live::*};
+//! use exosphere::live::*;
 //! use serde::{Deserialize, Serialize};
 //!
 //! #[derive(Deserialize)]
@@ -90,6 +90,7 @@
 //! - `control` (default): Tower Control, the console, HTTP API and metrics.
 //! - `client`: a client in Rust.
 //! - `sqlx-0_9`: [calls that take effect exactly once](postgres) in PostgreSQL, with sqlx 0.9.
+//! - `typescript`: [TypeScript types](typescript) of your channels, with schemars 1.
 //! - `grpc`: clients that speak gRPC.
 //! - `socketio`: clients that speak Socket.IO.
 //! - `nats`, `redis`: [bridges](Bridge) to streams of these brokers, and [backplanes](Backplane) over them.
@@ -235,9 +236,6 @@ pub use message::Message;
 pub use message::Refusal;
 #[cfg(feature = "node")]
 pub use node::{Builder, Limits, Node};
-
-// A new name at the root is ambiguous in a program that has `use exosphere::*` and gets the same name from another
-// glob or a crate. So `App` stays in `live`, and these modules avoid common names such as `topics`.
 
 /// Settings, listeners, events and errors of a [`Node`], its cluster and its console.
 pub mod node_types {

@@ -3,7 +3,7 @@
 //! ```no_run
 //! # #[cfg(feature = "live")]
 //! # mod chat {
-//! use exosphere::{Node, live::*};
+//! use exosphere::live::*;
 //!
 //! const SAID: Event<String> = Event::new("said");
 //!
@@ -30,7 +30,8 @@
 //! | [handler](Channel::on) | a guard's arguments, [`Granted`], [`Data`], [`Caller`] | its answer, or [`Changed`] |
 //! | [query](Channel::query) | a guard's arguments, [`Granted`], [`Data`] | its answer |
 //!
-//! With only the feature `client`, this module has just [`Event`] and [`asking::Question`].
+//! `use exosphere::live::*` imports all that a usual application needs, also the types of the optional features, such as
+//! `Tx`. With only the feature `client`, this module has just [`Event`], [`Question`] and `Client`.
 
 #[cfg(feature = "live")]
 mod allow;
@@ -88,6 +89,8 @@ pub(crate) mod typescript;
 #[doc(no_inline)]
 pub use axum::extract::{Path, Query, State};
 
+#[doc(no_inline)]
+pub use self::asking::Question;
 #[cfg(feature = "live")]
 pub use self::{
     allow::{Allow, anyone, signed_in},
@@ -99,11 +102,29 @@ pub use self::{
     sign_in::Cookies,
 };
 #[cfg(feature = "live")]
+#[doc(no_inline)]
+pub use self::{asking::AskError, bearer::Bearer, topic_map::TopicMap};
+#[cfg(feature = "live")]
 pub(crate) use self::{
     mount::{MountedApps, Target},
     transactions::Transactions,
 };
+#[cfg(feature = "client")]
+#[doc(no_inline)]
+pub use crate::client::Client;
+#[cfg(all(feature = "live", feature = "control"))]
+#[doc(no_inline)]
+pub use crate::control::{Control, Role};
 pub use crate::message::event::Event;
+#[cfg(feature = "sqlx-0_9")]
+#[doc(no_inline)]
+pub use crate::postgres::Tx;
+#[cfg(all(feature = "live", feature = "sim"))]
+#[doc(no_inline)]
+pub use crate::sim::Cluster;
+#[cfg(feature = "typescript")]
+#[doc(no_inline)]
+pub use crate::typescript::Typed;
 #[cfg(feature = "live")]
 #[doc(no_inline)]
 pub use crate::{
@@ -112,7 +133,10 @@ pub use crate::{
         state::Versioned,
         topic::Topic,
     },
-    hub::Rows,
-    id::Principal,
+    error::Error,
+    hub::{Rate, Rates, Rows},
+    id::{InvalidPrincipal, Principal},
     message::Refusal,
+    node::Node,
+    proto::History,
 };
