@@ -207,7 +207,7 @@ impl Machine {
     }
 
     fn sessions(&self) -> usize {
-        self.node.report().usage.sessions
+        self.node.look(|core| core.replica().session_count())
     }
 }
 

@@ -79,7 +79,8 @@ async fn main() -> Outcome<()> {
     let began = Instant::now();
     let (_peer, keys) = start_peer(&cluster, &node).await?;
     println!("a new node is ready with {keys} keys in {:.1?}", began.elapsed());
-    let warnings: Vec<_> = node.report().warnings.into_iter().map(|warning| warning.kind).collect();
+    let warnings = node.cluster_report().await.warnings;
+    let warnings: Vec<_> = warnings.into_iter().map(|warning| warning.kind).collect();
     println!("warnings: {warnings:?}");
     Ok(())
 }

@@ -13,8 +13,9 @@ use std::{
 };
 
 use exosphere::{
-    Access, HandlerError, Message, Node, Security, Session, Versioned,
-    client::{Client, SharedState},
+    HandlerError, Node, Security, Versioned,
+    client::{Client, LiveState},
+    live::{App, Channel, anyone},
 };
 use tokio::time::{Instant, sleep};
 
@@ -37,7 +38,7 @@ async fn main() -> Outcome<()> {
         let mut times = Vec::new();
         for number in 0..21 {
             let began = now();
-            client.follow(&format!("/state/fresh-{number}"), |_: &mut u64, (): &()| {}).await?;
+            client.shared_state::<u64>(&format!("/state/fresh-{number}")).await?;
             times.push(began.elapsed());
         }
         times.sort();
@@ -64,7 +65,7 @@ async fn main() -> Outcome<()> {
     Ok(())
 }
 
-async fn load(_: Access) -> Result<Versioned, HandlerError> {
+async fn load() -> Result<Versioned, HandlerError> {
     MOST_RUNNING.fetch_max(RUNNING.fetch_add(1, Relaxed) + 1, Relaxed);
     let version = VERSION.load(Relaxed);
     sleep(Duration::from_millis(LOAD_MS.load(Relaxed))).await;
@@ -79,9 +80,7 @@ async fn start() -> Outcome<(Node, String)> {
     }
     let builder = Node::builder(format!("states-{}", std::process::id()))
         .security(Security::secret([7; 32]))
-        .route("/live", async |_: Session, _: Message| Ok(()))
-        .authorize("/state/{name}", async |_| Ok(()))
-        .state("/state/{name}", load);
+        .mount(App::new().channel("/state/{name}", Channel::new(anyone).load(load)));
     let node = builder.start().await?;
     let server = node.listen("127.0.0.1:0")?;
     let url = format!("ws://{}/live", server.local_addr());
@@ -94,12 +93,12 @@ async fn follow_all(
     clients: usize,
     each: usize,
     topic: fn(usize) -> String,
-) -> Outcome<(Vec<Client>, Vec<SharedState<u64, ()>>)> {
+) -> Outcome<(Vec<Client>, Vec<LiveState<u64>>)> {
     let mut all = (Vec::new(), Vec::new());
     for first in (0..clients).map(|client| client * each) {
         let client = Client::builder([url]).connect().await?;
         let following =
-            (first..first + each).map(|number| client.follow(&topic(number), |_, ()| {}));
+            (first..first + each).map(|number| client.shared_state(&topic(number)).into_future());
         all.1.extend(futures_util::future::try_join_all(following).await?);
         all.0.push(client);
     }
@@ -108,7 +107,8 @@ async fn follow_all(
 
 /// A request that the node did not answer with a state would be the warning `state` or `state_loads`.
 async fn report(node: Node) {
-    let warnings: Vec<_> = node.report().warnings.into_iter().map(|warning| warning.kind).collect();
+    let warnings = node.cluster_report().await.warnings;
+    let warnings: Vec<_> = warnings.into_iter().map(|warning| warning.kind).collect();
     println!("  at most {} queries at once; warnings: {warnings:?}", MOST_RUNNING.load(Relaxed));
     node.shutdown().await;
 }

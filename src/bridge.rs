@@ -52,7 +52,7 @@ pub(crate) struct SocketIoHandles {
 /// Messages pass unchanged, and a NATS payload becomes a text if it is valid UTF-8. An outbound bridge adds the topic
 /// and the cluster, in `exosphere-*` fields or headers. It skips messages that a bridge has imported.
 ///
-/// `Node::bridges` and the console's Nodes page show each bridge's state. When you remove a bridge, delete its offset:
+/// The console's Nodes page shows each bridge's state. When you remove a bridge, delete its offset:
 /// the Redis key `exosphere:CLUSTER:NAME`, or the JetStream consumer `exosphere-CLUSTER-NAME`.
 ///
 /// # Guarantees

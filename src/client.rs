@@ -11,9 +11,9 @@
 //! (`connector`): a WebSocket, or else `polls`, which use HTTP `requests`.
 //!
 //! ```text
-//! Client, Pusher -> shared -> machine -> outbox, inbox, nodes
-//!                     ^
-//!             task <--+    a connection to one node, and then to another
+//! Client -> shared -> machine -> outbox, inbox, nodes
+//!             ^
+//!     task <--+    a connection to one node, and then to another
 //! ```
 
 mod answering;
@@ -42,14 +42,9 @@ mod subscribing;
 mod task;
 
 pub use errors::{CallError, ConnectError, ListenError, PushError, SubscribeError};
-pub use handle::{Client, ClientBuilder, ConnectionState, Pusher};
+pub use handle::{Client, ClientBuilder, ConnectionState};
 pub use history::{HistoryError, OlderMessages};
 pub use inbox::{Event, Person, Received};
 pub use outbox::Acknowledgement;
-pub use shared::Pushed;
-pub use state::{Committed, Follow, LiveState, SharedState};
+pub use state::{Committed, Follow, LiveState};
 pub use subscribing::{Channel, Heard, Listener, Presence, Subscribe};
-
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub use crate::server::{TlsError, TlsFiles};

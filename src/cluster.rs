@@ -44,5 +44,5 @@ pub(crate) use license_enforcer::WARNING_KINDS as LICENSE_WARNINGS;
 pub(crate) use license_enforcer::{SeatDenial, SeatStatus};
 pub(crate) use mesh::{Mesh, MeshConfig, MeshError, hand_over::LONGEST_HAND_OVER};
 pub use network::Socket as DatagramSocket;
-pub use peer_requests::AskError;
+pub(crate) use peer_requests::AskError;
 pub(crate) use peer_requests::TIMEOUT as ASK_TIMEOUT;

@@ -245,8 +245,7 @@ pub mod node_types {
     pub use crate::bridge::Bridge;
     #[cfg(feature = "node")]
     pub use crate::cluster::{
-        AskError, Backplane, Carrier, Datagram, DatagramSocket, Datagrams, Discover, Discovery,
-        Security,
+        Backplane, Carrier, Datagram, DatagramSocket, Datagrams, Discover, Discovery, Security,
     };
     #[cfg(feature = "control")]
     pub use crate::control::{ControlError, ControlService, Role};
@@ -333,12 +332,7 @@ pub mod diagnostic_types {
         Browser, Connections, FilterInfo, Statistics, Times, connection::Evidence,
     };
     pub use crate::message::{InvalidTraceContext, TraceContext};
-    #[cfg(feature = "node")]
-    pub use crate::node::InvalidSessionFilter;
-    pub use crate::proto::{
-        Accounting, DropCause, Dropped, Ending, Explanation, Fate, Outcome, Pending, Step, Tally,
-        What,
-    };
+    pub use crate::proto::{Accounting, DropCause, Dropped, Ending, Fate, Pending, Tally};
     #[cfg(feature = "node")]
     pub use crate::store::{Cut, Recovered, StoreState};
 }

@@ -231,8 +231,7 @@ pub enum AnswerError {
         /// A human-readable reason.
         reason: String,
     },
-    /// The handler has failed, or has refused the question for now. Trying again may help. A client reports this as
-    /// [`Refused`](Self::Refused), unless it was built with `ClientBuilder::report_failures`.
+    /// The handler has failed, or has refused the question for now. Trying again may help.
     #[error("failed: {reason}")]
     Failed {
         /// A human-readable reason.
@@ -242,9 +241,8 @@ pub enum AnswerError {
     /// another session.
     #[error("the session ended before an answer came; the question may have been handled")]
     SessionOver,
-    /// The client's node is shutting down, or runs a version that does not answer questions. Connecting to
-    /// another node helps.
-    #[error("this node answers no questions: it is shutting down, or of an earlier version")]
+    /// The client's node is shutting down. Connecting to another node helps.
+    #[error("this node answers no questions: it is shutting down")]
     NoNode,
     /// No answer came in time. The question may have been handled. Trying again may help.
     #[error("no answer came within {within:?}; the question may have been handled")]

@@ -66,7 +66,6 @@ pub(crate) use {
 use self::{audit::AuditLog, inspect::throttle::InspectionThrottle, operations::Hooks};
 pub use builder::{Builder, IntoAddress};
 pub use events::{MemberEvents, NodeEvents};
-pub use inspect::InvalidSessionFilter;
 pub use licensing::LicenseChanges;
 pub use limits::{InvalidLimit, Limits};
 #[cfg(feature = "control")]

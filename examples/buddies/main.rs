@@ -35,7 +35,7 @@ use std::{
 };
 
 use clap::Parser;
-use exosphere::{Close, CloseCode, Handler, Message, Node, Security, Session, live::App};
+use exosphere::{Node, Security, live::App};
 use sign_in::Tokens;
 use store::Store;
 use tracing_subscriber::EnvFilter;
@@ -105,8 +105,7 @@ async fn start(
     let mut builder = Node::builder(format!("{cluster}-{database}"))
         .security(Security::secret(secret))
         .mount(app)
-        .rate_limit("/live", chat::rates())
-        .route(OldPages::PATH, OldPages);
+        .rate_limit("/live", chat::rates());
     if !http.ip().is_unspecified() {
         builder = builder.public_url(format!("http://{http}"));
     }
@@ -117,23 +116,6 @@ async fn start(
         builder = builder.allow_origin(format!("http://{host}:*"));
     }
     Ok(builder.from_env().start().await?)
-}
-
-/// Disconnects pages of version 0.2, which then ask their users to load them again. A new application has none.
-struct OldPages;
-
-impl OldPages {
-    const PATH: &str = "/buddies";
-}
-
-impl Handler for OldPages {
-    async fn ready(&self, _: &Session) -> Result<(), Close> {
-        Err(Close::new(CloseCode::Policy, "the chat has a new version"))
-    }
-
-    async fn message(&self, session: &Session, _: Message) -> Result<(), Close> {
-        self.ready(session).await
-    }
 }
 
 /// Listens on the given address, or else on the first port that is free.

@@ -6,10 +6,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use exosphere::{
-    http::Uri,
-    live::{bearer::Bearer, *},
-};
+use exosphere::live::*;
 use ring::hmac;
 
 /// How long a token is valid. The page gets a new one each time it is loaded.
@@ -49,15 +46,12 @@ impl Tokens {
 /// Says who a client is, by its token.
 pub(crate) async fn sign_in(
     State(tokens): State<Tokens>,
-    uri: Uri,
     token: Option<Bearer>,
-) -> Result<Option<Principal>> {
-    let user = token.and_then(|Bearer(token)| tokens.read(&token));
-    // An old page sends no such token, and must get in to learn that it is old.
-    if user.is_none() && uri.path() != crate::OldPages::PATH {
-        return refuse("unauthorized", "Sign in first.");
+) -> Result<Principal> {
+    match token.and_then(|Bearer(token)| tokens.read(&token)) {
+        Some(user) => Ok(user),
+        None => refuse("unauthorized", "Sign in first."),
     }
-    Ok(user)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the example is no node")]

@@ -142,7 +142,7 @@ impl User {
                         _ = offered.remove(&device)
                     }
                     Err(AnswerError::NoNode) => return None,
-                    _ => {} // The session has ended, or its client is of an earlier version.
+                    _ => {} // The session has ended, or its client has not answered the offer.
                 }
             }
         }

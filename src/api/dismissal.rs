@@ -101,7 +101,6 @@ impl User {
     /// - Ephemeral events are lost while a device reconnects.
     /// - If your own server runs a middleware before the node, the node cannot see a request that is still in there.
     ///   To cover that moment, check the login in the sign-in too.
-    /// - A node of version 0.2.0 or earlier only makes its clients reconnect.
     ///
     /// # Errors
     ///

@@ -69,20 +69,16 @@ impl Session {
     /// }
     /// ```
     pub fn broadcast_fleeting(&self, message: impl Into<Message>) -> Result<(), PublishError> {
-        self.send_others(&self.topic(), message.into())
-    }
-
-    /// Does the same as [`broadcast_fleeting`](Self::broadcast_fleeting), in another topic.
-    ///
-    /// # Errors
-    ///
-    /// [`PublishError`]: nothing was sent.
-    pub fn broadcast_fleeting_in(
-        &self,
-        topic: &str,
-        message: impl Into<Message>,
-    ) -> Result<(), PublishError> {
-        self.send_others(&self.cluster().topic(topic)?, message.into())
+        let topic = self.topic();
+        let others = Recipients::except([self.id()]);
+        // The sender is named only where the readers know each other's names anyway.
+        if self.directory().presence_sharing(topic.name()).is_none() {
+            return topic.send_fleeting(Some(self.id()), others, message.into());
+        }
+        let sender = (self.id(), self.principal());
+        let message =
+            Fleeting::signed(sender, topic.name().clone(), others, topic.filter(message.into())?);
+        Ok(self.hub().effect(|core, _| core.publish_fleeting(&message))?)
     }
 
     /// Sends a best-effort message to this client alone, if it is connected: see [`Topic::publish_fleeting`].
@@ -94,19 +90,6 @@ impl Session {
     pub fn send_fleeting(&self, message: impl Into<Message>) -> Result<(), PublishError> {
         let topic = TopicName::private(self.id());
         let message = Fleeting::new(None, topic, Recipients::Everyone, message.into());
-        Ok(self.hub().effect(|core, _| core.publish_fleeting(&message))?)
-    }
-
-    /// Sends an ephemeral message to the other sessions of a topic. Names the sender if the topic shares presence.
-    fn send_others(&self, topic: &Topic, message: Message) -> Result<(), PublishError> {
-        let others = Recipients::except([self.id()]);
-        // Only where the readers know each other's names anyway.
-        if self.directory().presence_sharing(topic.name()).is_none() {
-            return topic.send_fleeting(Some(self.id()), others, message);
-        }
-        let sender = (self.id(), self.principal());
-        let message =
-            Fleeting::signed(sender, topic.name().clone(), others, topic.filter(message)?);
         Ok(self.hub().effect(|core, _| core.publish_fleeting(&message))?)
     }
 }

@@ -74,44 +74,7 @@ pub(crate) use sql_fault::SqlFault;
 /// access.
 ///
 /// Next to an `App`, a route at `/live` is kept, and a matching `Builder::authorize` applies in addition to a
-/// channel's guard. `Builder::remember_access` sets one time for both, and each user has one inbox for both.
-///
-/// # Shared state
-///
-/// With `Builder::state`, the handler commits a change, and then publishes it with its version. **Never publish raw
-/// client input to such a topic.** Clients treat any JSON message with a `version` field as an update.
-///
-/// ```
-/// use exosphere::{Access, HandlerError, Message, Node, Session, Versioned, with_state};
-/// # #[derive(Clone)]
-/// # struct Pool;
-/// # impl Pool {
-/// #     async fn items(&self, _: Option<&str>) -> std::io::Result<(u64, Vec<String>)> { Ok((0, Vec::new())) }
-/// #     async fn add(&self, _: Option<&str>, _: &str, _: Option<String>) -> std::io::Result<u64> { Ok(1) }
-/// # }
-/// # let pool = Pool;
-///
-/// async fn load(pool: Pool, access: Access) -> Result<Versioned, HandlerError> {
-///     let (version, items) = pool.items(access.param("id")).await?;
-///     Ok(Versioned::new(version, items))
-/// }
-///
-/// async fn add(pool: Pool, session: Session, message: Message) -> Result<(), HandlerError> {
-///     let text: String = message.parse_json()?;
-///     let version = pool.add(session.param("id"), &text, session.push_id()).await?;
-///     session.publish_change(version, text).await?;
-///     Ok(())
-/// }
-///
-/// let builder = Node::builder("lists")
-///     .route("/live", async |_: Session, _: Message| Ok(()))
-///     .route("/list/{id}", with_state(pool.clone(), add))
-///     .authorize("/list/{id}", async |_| Ok(())) // admits everybody
-///     .state("/list/{id}", move |access| load(pool.clone(), access));
-/// ```
-///
-/// A page passes one reducer to `client.follow`. It gets the page's own change as it was sent, with `pending` set, and
-/// also each published change. So it must accept both forms.
+/// channel's guard. `Builder::remember_access` sets one time for both.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot handle sessions",
     note = "implement `Handler`, or pass an `async fn(Session, Message) -> Result<(), Close>`"

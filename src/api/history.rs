@@ -146,7 +146,7 @@ impl Retention {
         if self.last_value_patterns.iter().any(covers) {
             warn!(pattern, "the history of an `App` has no effect: remove `Builder::last_value`");
         } else if others.iter().any(|(other, kept)| other == own && *kept != history) {
-            warn!(pattern, "an `App` replaces `Builder::history` or `Builder::inbox`: keep one");
+            warn!(pattern, "an `App` replaces `Builder::history`: keep one");
         }
         self.history[self.last_value_patterns.len()..].rotate_right(1);
         Ok(())
@@ -168,7 +168,8 @@ impl Retention {
     }
 
     /// Adds topics with a shared state, whose notices of versions displace nothing. The gate reports an invalid pattern.
-    pub(crate) fn add_state(&mut self, pattern: &str) {
+    #[cfg(feature = "live")]
+    fn add_state(&mut self, pattern: &str) {
         self.state_patterns.extend(pattern.parse::<Pattern>());
     }
 

@@ -137,8 +137,6 @@ pub(crate) struct HandlerReport {
 pub(crate) struct MissingNodes {
     /// The ids of the nodes that did not answer.
     pub(crate) unanswered: Vec<String>,
-    /// The ids of the nodes whose version records no calls.
-    pub(crate) outdated: Vec<String>,
     /// The ids of the nodes that are missing, or have lately stopped. Their records have ended with them.
     pub(crate) gone: Vec<String>,
 }

@@ -9,15 +9,14 @@ use serde::Serialize;
 
 use super::{
     handler::HandlerError,
-    session::Session,
     topic::{Identity, PublishError, Receipt, Topic},
 };
 use crate::{
     hub::{
-        Access, Incident, Rows, current_question,
+        Access, Incident, Rows,
         shared_state::{Loaded, Loader},
     },
-    message::{JsonError, Message, event::Change},
+    message::{JsonError, Message},
     proto::{Close, FailedCall, Recipients},
 };
 
@@ -27,7 +26,7 @@ pub(crate) const MAX_BYTES: usize = 8 << 20;
 /// The highest version that JavaScript can count to.
 pub(crate) const MAX_VERSION: u64 = (1 << 53) - 1;
 
-/// The state of a topic, with the number of its last change: see [`Builder::state`](crate::Builder::state).
+/// The state of a topic, with the number of its last change: see [`Channel::load`](crate::live::Channel::load).
 #[must_use]
 pub struct Versioned {
     pub(crate) version: Option<u64>,
@@ -49,7 +48,7 @@ impl Versioned {
         Self { version: None, json: serde_json::to_string(&state), cursor: None, is_shared: false }
     }
 
-    /// Says that the state is a part of a long list: an array with the rows that [`Access::rows`] names, in any order.
+    /// Says that the state is a part of a long list: an array with the rows that the load's [`Rows`] name, in any order.
     /// `null` counts as an empty array.
     ///
     /// `cursor` is the name of a field that each row has. Its value is a unique integer that never changes, and is
@@ -58,10 +57,10 @@ impl Versioned {
     /// # Examples
     ///
     /// ```
-    /// use exosphere::{Access, HandlerError, Rows, Versioned};
+    /// use exosphere::live::*;
     ///
-    /// async fn load(access: Access) -> Result<Versioned, HandlerError> {
-    ///     let Rows { first, last, limit, .. } = access.rows();
+    /// async fn load(wanted: Rows) -> Result<Versioned> {
+    ///     let Rows { first, last, limit, .. } = wanted;
     ///     let newest = (first.max(1)..=last.min(900)).rev().take(limit.try_into()?);
     ///     let rows: Vec<_> = newest.map(|n| serde_json::json!({ "n": n })).collect();
     ///     Ok(Versioned::new(900, rows).list("n"))
@@ -151,20 +150,16 @@ where
     })
 }
 
+#[cfg(feature = "control")]
 impl Message {
-    /// Creates the message for a change of a [shared state](crate::Builder::state): `{"version":7,"change":...}`.
-    /// Publish it in any way, or write its text to an outbox.
-    ///
-    /// # Errors
-    ///
-    /// [`JsonError`]: the change cannot be written as JSON.
-    pub fn change(version: u64, change: impl Serialize) -> Result<Self, JsonError> {
-        Self::json(&Change { version, change })
+    /// Creates the message for a change of a shared state: `{"version":7,"change":...}`.
+    pub(crate) fn change(version: u64, change: impl Serialize) -> Result<Self, JsonError> {
+        Self::json(&crate::message::event::Change { version, change })
     }
 }
 
 impl Topic {
-    /// Tells the clients of a [shared state](crate::Builder::state) that it has this version. Those that lack it
+    /// Tells the clients of a [shared state](crate::live::Channel::load) that it has this version. Those that lack it
     /// load the state again. This suits a change that is too large to publish, such as an import.
     ///
     /// # Errors
@@ -178,7 +173,7 @@ impl Topic {
         self.publish(version_message(version)).await
     }
 
-    /// Makes the clients of a [shared state](crate::Builder::state) load it again, whatever version they have. Call it
+    /// Makes the clients of a [shared state](crate::live::Channel::load) load it again, whatever version they have. Call it
     /// after the commit. A client runs one load at a time, and its last one begins after the last call.
     ///
     /// A backend does the same by publishing `{"version":0,"reset":true}`.
@@ -211,29 +206,6 @@ impl Topic {
                 let _ = publish(version_message(version).into()); // The check of versions remains.
             }
         }
-    }
-}
-
-impl Session {
-    /// Publishes a committed change of the [shared state](crate::Builder::state) of this session's topic, and answers
-    /// the client that has made it with `{"version":7}`.
-    ///
-    /// If you publish and answer separately instead, answer within a second of publishing. Otherwise the sender may
-    /// briefly display its change twice.
-    ///
-    /// # Errors
-    ///
-    /// The answer was not sent. A change that cannot be published is no error: clients then load the state again.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future may leave the change published, and the client without its version.
-    pub async fn publish_change(&self, version: u64, change: impl Serialize) -> Result<(), Close> {
-        self.topic().publish_committed(version, Message::change(version, change));
-        if current_question(self.id()).is_some() {
-            self.answer(version_message(version)).await?;
-        }
-        Ok(())
     }
 }
 

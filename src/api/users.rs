@@ -22,7 +22,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'/').add(b'%');
 /// All devices of one [principal](Principal), on whichever nodes they are. Cheap to create and to clone.
 ///
 /// A client gets what is sent to its user once it has subscribed to the channel `@me`. With an
-/// [inbox](crate::Builder::inbox), it also gets what was sent while it was away. A user without messages and without
+/// [inbox](crate::live::App::inbox), it also gets what was sent while it was away. A user without messages and without
 /// sessions takes no memory.
 ///
 /// # Examples

@@ -248,8 +248,8 @@ pub(super) async fn until_guards_are_slow(hub: &Hub, began: Instant) {
     }
 }
 
-/// Adds the missing channel records of a session that joined on a node of version `784da0be`. That version wrote none.
-/// It treated each guarded topic as a channel if the session had the channel attribute.
+/// Adds the missing channel records of a session from a store of 0.1.0, which has none. There, each guarded topic is a
+/// channel if the session has the channel attribute.
 pub(super) fn add_missing_channel_records(
     core: &mut Core,
     gate: &Gate,

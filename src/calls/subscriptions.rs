@@ -28,9 +28,9 @@ use crate::{
     api::{topic::JoinError, users::topic_of},
     base::clock,
     hub::{
-        AccessPermit, BucketOwner, Denial, GuardAnswer, GuardCheck, GuardedConnection, Hub,
-        Incident, Intent, REUSED_FOR, Refusal, RefusalCause, RefusedClient, RunPurpose,
-        current_question, hide_if_left, set_answered,
+        AccessPermit, BucketOwner, Denial, GuardAnswer, GuardCheck, GuardedConnection, Incident,
+        Intent, REUSED_FOR, Refusal, RefusalCause, RefusedClient, RunPurpose, current_question,
+        hide_if_left, set_answered,
     },
     id::{Answer, Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
@@ -249,7 +249,7 @@ impl Connection {
             };
             return self.session().principal().map(topic_of).ok_or_else(anonymous);
         }
-        let invalid = |why: &str| refusal(self.hub(), code::REFUSED, why);
+        let invalid = |why: &str| refusal(code::REFUSED, why);
         if !name.starts_with('/') {
             return Err(invalid("the name of a channel is a path that begins with /, or @me"));
         }
@@ -474,7 +474,7 @@ impl Connection {
         outcome.apart = hub.gate().channels.covers(topic);
         if let Some(before) = &wanted.before {
             Position::parse_token(before)
-                .map_err(|error| refusal(hub, code::REFUSED, &error.to_string()))?;
+                .map_err(|error| refusal(code::REFUSED, &error.to_string()))?;
             return Ok(with_history_page(outcome, topic, wanted));
         }
         let shared_presence = directory.presence_sharing(topic).filter(|_| wanted.presence);
@@ -493,7 +493,7 @@ impl Connection {
             if question.is_none_or(|question| !core.replica().is_open_push(id, &question)) {
                 return Err(client_moving_refusal());
             }
-            join(hub, core, id, (topic, choice), wanted, &mut outcome, now)?;
+            join(core, id, (topic, choice), wanted, &mut outcome, now)?;
             if let Some(key) = key {
                 core.admit(key, topic); // Lets this connection read the topic.
             }
@@ -524,7 +524,6 @@ fn pushes_before(core: &Core, session: SessionId, request: &PushKey) -> Arc<[Pus
 /// Sets `outcome.position` to where the session reads from. Sets `outcome.kept` if the topic keeps a history and the
 /// client has missed nothing. A refusal has `again` set if a later attempt may succeed.
 fn join(
-    hub: &Hub,
     core: &mut Core,
     session: SessionId,
     (topic, choice): (&TopicName, Choice),
@@ -566,8 +565,8 @@ fn join(
         };
         return Err(match error {
             _ if again => ask_again(&reason),
-            JoinError::TooManyTopics => refusal(hub, code::TOO_MANY_CHANNELS, &reason),
-            _ => refusal(hub, code::REFUSED, &reason),
+            JoinError::TooManyTopics => refusal(code::TOO_MANY_CHANNELS, &reason),
+            _ => refusal(code::REFUSED, &reason),
         });
     }
     if let Some(gap) = gap {
@@ -616,10 +615,9 @@ fn with_history_page(outcome: Outcome, topic: &TopicName, wanted: &Wanted) -> Ou
     Outcome { error, again: true, page: Some(Box::new(page)), ..Outcome::default() }
 }
 
-/// Returns a final refusal. A node without an `App` leaves the code out, because with one, the Rust clients of raw
-/// routes would get another variant of their error.
-fn refusal(hub: &Hub, code: &'static str, error: &str) -> JoinRefusal {
-    let code = (!hub.gate().channels.is_empty()).then(|| code.to_owned());
+/// Returns a final refusal.
+fn refusal(code: &'static str, error: &str) -> JoinRefusal {
+    let code = Some(code.to_owned());
     Box::new(Outcome { error: Some(error.to_owned()), code, ..Outcome::default() })
 }
 

@@ -1,8 +1,7 @@
 //! Sessions that only read the inbox of their user, for clients that have no channels.
 //!
 //! The path of such a session is the user's topic, so it resumes, pages and reports gaps as any other session does. No
-//! route of the application serves that path, and nothing else finds this handler. A node of an earlier version has no
-//! handler for the session, and so makes no call for it.
+//! route of the application serves that path, and nothing else finds this handler.
 
 use std::sync::Arc;
 

@@ -76,8 +76,6 @@ pub(super) struct Channels {
     answered_at: Option<Instant>,
     /// False if no channel has changed since the last call of `sync`.
     may_need_request: bool,
-    /// True if the node's version keeps channels apart. It then also answers a request while some guards still run.
-    node_keeps_apart: bool,
     /// True if the node wants a newer credential.
     needs_renewal: bool,
     results: VecDeque<(String, Result<(), SubscribeError>)>,
@@ -103,8 +101,8 @@ struct Channel {
     /// No request names this channel before then.
     retry_at: Option<Instant>,
     asked_at: Option<Instant>,
-    /// Whether the channel has its own order. `None` while only nodes of earlier versions have accepted it.
-    is_apart: Option<bool>,
+    /// True if the channel has its own order.
+    is_apart: bool,
     guard_failures: Option<GuardFailures>,
 }
 
@@ -243,7 +241,7 @@ impl Channels {
 
     /// Returns whether the calls to a channel have an order of their own.
     pub(super) fn is_apart(&self, name: &str) -> bool {
-        self.by_name.get(name).is_some_and(|channel| channel.is_apart == Some(true))
+        self.by_name.get(name).is_some_and(|channel| channel.is_apart)
     }
 
     /// Returns whether the calls to a channel must wait, because the client would miss their events.
@@ -271,14 +269,6 @@ impl Channels {
 
 /// Handlers of the node's frames.
 impl Channels {
-    /// Records the node's version. After an upgrade, asks once more for each open channel, to learn if it is apart.
-    pub(super) fn handle_node_version(&mut self, keeps_apart: bool) {
-        self.node_keeps_apart = keeps_apart;
-        for channel in self.by_name.values_mut().filter(|channel| channel.is_apart.is_none()) {
-            channel.needs_request |= keeps_apart && matches!(channel.phase, Phase::Open(_));
-        }
-    }
-
     /// Marks the channels to request again: the read-only ones on a new connection, and all in a new session.
     pub(super) fn handle_hello(&mut self, is_new_connection: bool, is_new_session: bool) {
         self.may_need_request = true;
@@ -415,11 +405,7 @@ impl Channels {
         channel.has_requested_renewal &= outcome.error.is_some();
         channel.needs_request |= outcome.again;
         channel.is_joined |= outcome.joined;
-        if outcome.apart {
-            channel.is_apart = Some(true);
-        } else if self.node_keeps_apart && outcome.position.is_some() {
-            channel.is_apart.get_or_insert(false);
-        }
+        channel.is_apart |= outcome.apart;
         let mut buffered = Vec::new();
         if let Phase::Opening { buffered: all, .. } = &mut channel.phase
             && outcome.joined
@@ -427,7 +413,7 @@ impl Channels {
             buffered = mem::take(all);
         }
         if let Some(refusal) = refusal_of(&outcome).filter(|_| !outcome.again) {
-            self.end(name, &refusal, SubscribeError::of_refusal(refusal.clone()), inbox);
+            self.end(name, refusal, inbox);
         } else if outcome.position.is_some()
             && let Some(waiting) = channel.begin(outcome, session, inbox)
         {
@@ -462,21 +448,13 @@ impl Channels {
             if may_return && self.by_name.get_mut(&topic).is_some_and(Channel::try_rejoin) {
                 self.may_need_request = true;
             } else {
-                // Such news has a code on raw routes too, whose clients expect this variant.
-                let error = SubscribeError::Refused { reason: refusal.reason().to_owned() };
-                self.end(topic, &refusal, error, inbox);
+                self.end(topic, refusal, inbox);
             }
         }
     }
 
     /// Ends a channel that the node has refused, and reports that to its holders and to waiting `subscribe` calls.
-    fn end(
-        &mut self,
-        name: String,
-        refusal: &Refusal,
-        error: SubscribeError,
-        inbox: &mut ReceiveQueue,
-    ) {
+    fn end(&mut self, name: String, refusal: Refusal, inbox: &mut ReceiveQueue) {
         let channel = self.by_name.get(&name);
         let Some(channel) = channel.filter(|channel| !matches!(channel.phase, Phase::Leaving))
         else {
@@ -488,17 +466,7 @@ impl Channels {
             inbox.handle_event(Event::ChannelEnded { channel, reason });
         }
         self.unsubscribe(&name);
-        self.results.push_back((name, Err(error)));
-    }
-
-    /// Fails waiting `subscribe` calls, because the node's version has no channels. Open channels are kept for the next
-    /// node.
-    pub(super) fn handle_old_node(&mut self) {
-        if mem::take(&mut self.may_need_request) {
-            let due = self.by_name.iter().filter(|(_, channel)| channel.needs_request);
-            self.results.extend(due.map(|(name, _)| (name.clone(), Err(SubscribeError::OldNode))));
-            self.by_name.retain(|_, channel| matches!(channel.phase, Phase::Open(_)));
-        }
+        self.results.push_back((name, Err(SubscribeError::of_refusal(refusal))));
     }
 
     /// Queues a request that subscribes to or leaves the changed channels, unless an earlier request is still pending.
@@ -524,12 +492,6 @@ impl Channels {
         let is_due = |channel: &Channel| channel.needs_request && channel.retry_at.is_none();
         let mut due: Vec<_> =
             self.by_name.iter_mut().filter(|(_, channel)| is_due(channel)).collect();
-        // An earlier version waits for all guards, so a failing one shares no request with one that may succeed.
-        let is_healthy =
-            |channel: &Channel| !channel.is_deferred && channel.guard_failures.is_none();
-        if !self.node_keeps_apart && due.iter().any(|(_, channel)| is_healthy(channel)) {
-            due.retain(|(_, channel)| channel.guard_failures.is_none());
-        }
         due.sort_by_key(|(_, channel)| channel.asked_at);
         for (name, channel) in due {
             match channel.wanted(name, seen) {
@@ -592,7 +554,7 @@ impl Channel {
             is_deferred: false,
             retry_at: None,
             asked_at: None,
-            is_apart: None,
+            is_apart: false,
             guard_failures: None,
         }
     }
@@ -750,7 +712,7 @@ impl Channel {
         }
     }
 
-    /// Returns the channel's topic. A node of `784da0be` does not name that of `@me`, so it may be that of any user.
+    /// Returns the channel's topic. Until a node has named that of `@me`, it may be that of any user.
     fn topics(&self, seen: &DuplicateFilter) -> Vec<TopicName> {
         match &self.topic {
             Some(topic) => vec![topic.clone()],

@@ -134,17 +134,14 @@ debug_as_sentence!(PushError);
 #[derive(Clone, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum SubscribeError {
-    /// An `App` has refused the channel or its state, with a code. The refusal is temporary if a guard or a load has
+    /// An `App` or the node has refused the channel or its state, with a code. The refusal is temporary if a guard or a load has
     /// kept failing. Only then does trying again help.
     #[error("the channel was refused: {}", .0.reason())]
     Denied(Refusal),
     /// The session has ended.
     #[error("the client's session has ended")]
     Ended,
-    /// The node is of an earlier version. Another node may help.
-    #[error("the node is of an earlier version, which has no channels: upgrade it")]
-    OldNode,
-    /// A raw guard has refused the client, or the name is invalid. Trying again does not help.
+    /// A raw guard has refused the client without a code, or the name is invalid. Trying again does not help.
     #[error("the channel was refused: {reason}")]
     Refused {
         /// The reason that the node gave.
@@ -167,7 +164,7 @@ impl SubscribeError {
         }
     }
 
-    /// Returns the error for a refusal. Raw routes give no code, and their clients expect `Refused`.
+    /// Returns the error for a refusal. That of a raw guard may have no code.
     pub(super) fn of_refusal(refusal: Refusal) -> Self {
         match refusal.code() {
             Some(_) => Self::Denied(refusal),

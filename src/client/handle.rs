@@ -1,4 +1,4 @@
-//! The public API of the client: [`Client`], [`ClientBuilder`] and [`Pusher`], and their errors.
+//! The public API of the client: [`Client`] and [`ClientBuilder`].
 
 use std::{
     fmt,
@@ -23,7 +23,7 @@ use super::{
     machine::{ClientMachine, Config},
     outbox::Acknowledgement,
     questions::AnswerCallback,
-    shared::{Pushed, Shared, check_length},
+    shared::{Shared, check_length},
     task::ClientTask,
 };
 use crate::{
@@ -103,7 +103,6 @@ impl Client {
             only_polls: false,
             discovers_nodes: true,
             retries_first_connection: false,
-            reports_handler_failures: false,
             dialer: None,
             headers: Vec::new(),
             ca_file: None,
@@ -120,6 +119,9 @@ impl Client {
     /// [`ack_interval`](ClientBuilder::ack_interval), and on each new connection. It keeps at most
     /// 1,024 messages and 4 MiB. At that limit, this method waits for room.
     ///
+    /// The future does not borrow the client, so many pushes can be in flight while you call [`next`](Self::next). They
+    /// keep the order in which their futures were first polled.
+    ///
     /// # Errors
     ///
     /// - [`PushError::Ended`]: the client has ended, and the message may be stored or not.
@@ -129,27 +131,14 @@ impl Client {
     /// # Cancel safety
     ///
     /// If the future is dropped while it waits for room, nothing is pushed. If it is dropped later,
-    /// the message is pushed all the same. Use [`begin_push`](Self::begin_push) to know which of
-    /// the two happened.
-    pub async fn push(&self, message: impl Into<Message>) -> Result<Acknowledgement, PushError> {
-        self.begin_push(message).await?.await
-    }
-
-    /// Pushes a message to the handler, without waiting until it is stored.
-    ///
-    /// With this, one task can have many pushes in flight. At most 32 are sent at a time, and more
-    /// wait their turn.
-    ///
-    /// # Errors
-    ///
-    /// [`PushError::Ended`] and [`PushError::TooLarge`]: nothing was pushed. The returned
-    /// [`Pushed`] reports all other errors.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped before it is ready, nothing is pushed.
-    pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
-        self.shared.push(message.into()).await
+    /// the message is pushed all the same.
+    pub fn push<M: Into<Message>>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<Acknowledgement, PushError>> + Send + use<M> {
+        let shared = Arc::clone(&self.shared);
+        let message = message.into();
+        async move { shared.push(shared.acquire_permit().await?, message).await }
     }
 
     /// Pushes a best-effort message, such as a typing indicator. It is not stored, resent or acknowledged. It
@@ -164,11 +153,6 @@ impl Client {
         check_length(&message)?;
         self.shared.command(|machine| machine.push_fleeting(message));
         Ok(())
-    }
-
-    /// Returns a handle that pushes for this client from other tasks.
-    pub fn pusher(&self) -> Pusher {
-        Pusher(Arc::clone(&self.shared))
     }
 
     /// Waits for the next event. Returns `None` once the client has ended and there are no more events.
@@ -228,8 +212,8 @@ impl Client {
     /// # Errors
     ///
     /// - [`AnswerError::Refused`]: the handler refused the message, or a filter or a limit did. The reason says why.
+    /// - [`AnswerError::Failed`]: the handler has failed, or has refused the message for now. Asking again may help.
     /// - [`AnswerError::TimedOut`], [`AnswerError::SessionOver`]: the message may have been handled.
-    /// - [`AnswerError::NoNode`]: the client's node is of an earlier version, which answers nothing.
     /// - [`AnswerError::TooLarge`]: nothing was pushed.
     ///
     /// # Cancel safety
@@ -253,12 +237,14 @@ impl Client {
     /// # }
     /// ```
     #[doc(alias = "RPC", alias = "request", alias = "call")]
-    pub async fn ask(
+    pub fn ask<M: Into<Message>>(
         &self,
-        message: impl Into<Message>,
+        message: M,
         within: Duration,
-    ) -> Result<Option<Message>, AnswerError> {
-        self.shared.ask_handler(message.into(), within).await
+    ) -> impl Future<Output = Result<Option<Message>, AnswerError>> + Send + use<M> {
+        let shared = Arc::clone(&self.shared);
+        let message = message.into();
+        async move { shared.ask_handler(message, within).await }
     }
 
     /// Connects again at once, with new values for the headers of [`header_with`](ClientBuilder::header_with).
@@ -314,7 +300,7 @@ impl Client {
         self.shared.read(ClientMachine::connection_state)
     }
 
-    /// Returns the cluster's size, as the last node reported it. `None` if that node's version does not report it.
+    /// Returns the cluster's size, as the last node reported it. `None` until a node has reported it.
     pub fn nodes(&self) -> Option<usize> {
         self.shared.read(|machine| machine.nodes.size())
     }
@@ -359,63 +345,6 @@ fn session_and_node(machine: &ClientMachine) -> (SessionId, NodeId) {
     machine.session().expect("a client has been connected before it is handed out")
 }
 
-/// A handle that pushes messages for a client from other tasks. Cheap to clone.
-///
-/// It works for as long as its [`Client`] exists.
-#[derive(Clone)]
-pub struct Pusher(pub(super) Arc<Shared>);
-
-impl Pusher {
-    /// Pushes a message as [`Client::push`] does.
-    ///
-    /// # Cancel safety
-    ///
-    /// The same as for [`Client::push`].
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`Client::push`].
-    pub async fn push(&self, message: impl Into<Message>) -> Result<Acknowledgement, PushError> {
-        self.begin_push(message).await?.await
-    }
-
-    /// Pushes a message as [`Client::begin_push`] does.
-    ///
-    /// # Cancel safety
-    ///
-    /// The same as for [`Client::begin_push`].
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`Client::begin_push`].
-    pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
-        self.0.push(message.into()).await
-    }
-
-    /// Asks as [`Client::ask`] does.
-    ///
-    /// # Errors
-    ///
-    /// The same as for [`Client::ask`].
-    ///
-    /// # Cancel safety
-    ///
-    /// The same as for [`Client::ask`].
-    pub async fn ask(
-        &self,
-        message: impl Into<Message>,
-        within: Duration,
-    ) -> Result<Option<Message>, AnswerError> {
-        self.0.ask_handler(message.into(), within).await
-    }
-}
-
-impl fmt::Debug for Pusher {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pusher").finish_non_exhaustive()
-    }
-}
-
 /// The settings of a client. See [`Client::builder`].
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `connect`"]
@@ -427,7 +356,6 @@ pub struct ClientBuilder {
     only_polls: bool,
     discovers_nodes: bool,
     retries_first_connection: bool,
-    reports_handler_failures: bool,
     dialer: Option<Dialer>,
     headers: Vec<Header>,
     ca_file: Option<PathBuf>,
@@ -498,13 +426,6 @@ impl ClientBuilder {
     /// By default, each URL is tried once. With this, there is no time limit: for one, drop the future.
     pub const fn retry_first_connection(mut self) -> Self {
         self.retries_first_connection = true;
-        self
-    }
-
-    /// Makes `ask` return [`AnswerError::Failed`](crate::AnswerError::Failed) if the handler has failed, so that asking
-    /// again may help. By default that is [`AnswerError::Refused`](crate::AnswerError::Refused), as a refusal is.
-    pub const fn report_failures(mut self) -> Self {
-        self.reports_handler_failures = true;
         self
     }
 
@@ -630,7 +551,6 @@ impl ClientBuilder {
         machine.nodes.discovers_nodes = self.discovers_nodes;
         machine.renewal.fetches_first = connector.has_async_header();
         machine.answers_questions = self.answering.is_some();
-        machine.reports_handler_failures = self.reports_handler_failures;
         let shared = Arc::new(Shared::new(machine));
         let (task, ended) = oneshot::channel();
         let client = Client { shared: Arc::clone(&shared), ended };
@@ -686,22 +606,10 @@ impl ClientBuilder {
     /// Asks for the same as [`presence`](Self::presence), but only for some people, by principal: at most 100, with
     /// 4,096 characters as JSON. So a client can follow its user's buddies in a topic of any size.
     ///
-    /// The events list those of them who are there. A node of an earlier version lists everybody, or sends no such
-    /// event if the JSON has more than 256 characters.
+    /// The events list those of them who are there.
     pub fn watch<P: Into<String>>(self, people: impl IntoIterator<Item = P>) -> Self {
         let people = people.into_iter().map(Into::into).collect();
         self.add(HEADER.to_owned(), Value::Fixed(ascii_list(people)))
-    }
-
-    /// Does the same as [`watch`](Self::watch), and calls `people` before each connection. After the list has
-    /// changed, call [`Client::renew`](Client::renew).
-    ///
-    /// `people` must not block.
-    pub fn watch_with<F>(self, people: F) -> Self
-    where
-        F: Fn() -> Vec<String> + Send + Sync + 'static,
-    {
-        self.add(HEADER.to_owned(), Value::Renewed(Arc::new(move || ascii_list(people()))))
     }
 }
 
@@ -823,7 +731,7 @@ mod tests {
                 resumed: false,
                 series: None,
                 expires: None,
-                time: None,
+                time: Some(0),
                 answers: true,
                 channels: true,
                 user: None,

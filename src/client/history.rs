@@ -232,19 +232,12 @@ impl PageReader<'_> {
         struct Fields<'a> {
             #[serde(borrow)]
             messages: Vec<&'a RawValue>,
-            topic: Option<String>,
             start: String,
             older: String,
         }
         let invalid = || unreachable("the answer is not from a node");
-        let Fields { messages, topic, start, older } =
+        let Fields { messages, start, older } =
             serde_json::from_str(text).map_err(|_| invalid())?;
-        if self.channel.is_some() && topic.is_none() {
-            // It has answered with a page of the connection's path.
-            return Err(unreachable(
-                "the node is of an earlier version, which has no pages of channels",
-            ));
-        }
         let frames = messages.iter().map(|frame| frame.get());
         let messages = match self.scope {
             Scope::Unseen => {

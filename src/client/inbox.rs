@@ -6,8 +6,7 @@
 //! the client does not read from its node.
 //!
 //! A client with listeners or states has several readers, and keeps them *apart*: it always reads from its node, and
-//! its [`Confirmer`] confirms and pauses each topic on its own. A node of an earlier version cannot do that. There, an
-//! event for `listeners` counts as consumed when it arrives.
+//! its [`Confirmer`] confirms and pauses each topic on its own.
 //!
 //! # Invariants
 //!
@@ -322,8 +321,7 @@ impl ReceiveQueue {
         if self.live_start_position.is_none() {
             self.live_start_position.clone_from(&mark.position);
         }
-        let may_never_poll = self.listeners.routes_by_event_name
-            || self.confirmer.is_supported() && !self.listeners.has_polled;
+        let may_never_poll = self.listeners.routes_by_event_name || !self.listeners.has_polled;
         if may_never_poll && self.try_release_idle_marks() {
             return self.make_mark_confirmable(mark);
         }
@@ -402,7 +400,7 @@ impl ReceiveQueue {
 
     fn keeps_readers_apart(&self) -> bool {
         let has_several = self.listeners.routes_by_event_name || !self.followers.is_empty();
-        self.confirmer.is_supported() && (has_several || self.confirmer.behind().next().is_some())
+        has_several || self.confirmer.behind().next().is_some()
     }
 
     /// Returns the topics with events that a reader has not had.
@@ -696,8 +694,7 @@ pub struct Received {
     pub topic: TopicName,
     /// The message itself.
     pub message: Message,
-    /// Its place in the topic's history. Messages from different nodes can arrive in another order. A node of an
-    /// earlier version sends none.
+    /// Its place in the topic's history. Messages from different nodes can arrive in another order.
     pub order: Option<SortKey>,
 }
 

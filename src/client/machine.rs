@@ -69,17 +69,11 @@ pub(super) struct ClientMachine {
     pub(super) questions: ClientQuestions,
     /// True if the next turn to send belongs to the channels that have their own order.
     has_common_sent_last: bool,
-    /// `None` if the node is of a version without deadlines.
+    /// `None` until a node has told its time.
     node_clock: Option<NodeClock>,
     /// True if the application answers questions. Otherwise it gets them as messages.
     pub(super) answers_questions: bool,
-    /// True if `ask` reports a handler's failure and its refusal as different errors.
-    pub(super) reports_handler_failures: bool,
-    /// True if the node is of an earlier version, which answers no questions.
-    is_node_version_old: bool,
     pub(super) channels: Channels,
-    /// True if the node is of a version without channels.
-    node_lacks_channels: bool,
     pub(super) inbox: ReceiveQueue,
     /// How many shared states wait for a change that is on its way.
     pub(super) waiting_states: usize,
@@ -189,10 +183,7 @@ impl ClientMachine {
             has_common_sent_last: false,
             node_clock: None,
             answers_questions: false,
-            reports_handler_failures: false,
-            is_node_version_old: false,
             channels: Channels::default(),
-            node_lacks_channels: false,
             inbox: ReceiveQueue::new(config.is_push_only),
             waiting_states: 0,
             nodes: Nodes::new(config.nodes.clone(), now),
@@ -479,9 +470,6 @@ impl ClientMachine {
         if self.is_ended() {
             return Err(Unanswered::SessionOver);
         }
-        if self.is_node_version_old {
-            return Err(Unanswered::OldNode);
-        }
         let after = self.outbox.serials();
         Ok(match self.apart_channel_of(&message) {
             Some(channel) => self.questions.ask_apart(channel, after, message.clone(), deadline),
@@ -538,7 +526,7 @@ impl ClientMachine {
                 let silent = liveness.poll_timeout(self.heartbeat, &self.extra_timeout);
                 let resend = self.outbox.poll_timeout().and_then(|due| self.wait_clock.when(due));
                 let others = resend.into_iter().chain(self.renewal.due());
-                let retry = self.channels.poll_timeout().filter(|_| !self.node_lacks_channels);
+                let retry = self.channels.poll_timeout();
                 others.chain(retry).chain(self.inbox.confirmer.poll_timeout()).chain([silent]).min()
             }
             Phase::Ended | Phase::Closed => None,

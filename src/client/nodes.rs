@@ -368,8 +368,8 @@ impl Nodes {
         !proven.any(|address| address.has_origin_of(&self.current))
     }
 
-    /// Returns whether the current node may be of another cluster, given its hello. An earlier version does not check
-    /// the cluster's id, and names none.
+    /// Returns whether the current node may be of another cluster, given its hello. Only a node that names the
+    /// cluster's id shows that it has checked it.
     pub(super) fn may_be_other_cluster(&self, view: Option<&ClusterView>) -> bool {
         let is_named = view.is_some_and(|view| view.id.is_some());
         self.cluster_id.is_some() && !is_named && !self.is_configured(&self.current)

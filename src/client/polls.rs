@@ -388,16 +388,14 @@ impl<'a> Polls<'a> {
     /// that do not fit are sent later, and fleeting messages that do not fit are dropped.
     ///
     /// `unconfirmed` keeps the latest confirmation of received messages, which is repeated until a POST with it
-    /// succeeds. A ping becomes a test request, or an empty POST if the node's version has no channels.
+    /// succeeds. A ping becomes a test request.
     fn take_post(&self, unconfirmed: &mut Option<Confirmation>) -> Option<Post> {
         let mut post = Post::default();
-        let mut is_ping = false;
         let batch_bytes = self.batch_bytes.load(Ordering::Relaxed);
         while let Some(transmit) = self.shared.update_without_waking(|m, now| m.poll_transmit(now))
         {
             let Transmit::Frame(outgoing) = transmit else {
-                is_ping =
-                    !self.shared.update_without_waking(|machine, _| machine.try_queue_poll_test());
+                self.shared.update_without_waking(|machine, _| machine.queue_poll_test());
                 continue;
             };
             let frame = outgoing.encode();
@@ -430,7 +428,7 @@ impl<'a> Polls<'a> {
             post.add(frame);
             post.series = Some(series.clone());
         }
-        (is_ping || !post.body.is_empty()).then_some(post)
+        (!post.body.is_empty()).then_some(post)
     }
 
     /// Queues all unacknowledged pushes again, after a post that has brought no frames.
@@ -487,7 +485,7 @@ mod tests {
             resumed: false,
             series,
             expires: None,
-            time: None,
+            time: Some(0),
             answers: true,
             channels: true,
             user: None,
@@ -507,7 +505,7 @@ mod tests {
         let mut unconfirmed = None;
         assert!(polls.take_post(&mut unconfirmed).is_none(), "there is nothing to post");
         for text in ["a", "b", &"x".repeat(BATCH_BYTES), "c"] {
-            let _pushed = shared.push(text.into()).await.unwrap();
+            shared.command(|machine| machine.push(text.into()));
         }
         let mut posts = Vec::new();
         for (at, is_lost) in [true, false, false, false].into_iter().enumerate() {

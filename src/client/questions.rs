@@ -22,14 +22,10 @@ use std::{
 use futures_util::future::BoxFuture;
 
 use self::{backlog::Backlog, withdrawals::Withdrawals};
-use super::{
-    deadlines::with_deadline,
-    errors::{CallError, SubscribeError},
-    outbox::PushSerial,
-};
+use super::{deadlines::with_deadline, errors::CallError, outbox::PushSerial};
 use crate::{
     id::{PushKey, SessionId},
-    message::{AnswerError, Message, Refusal, question::Round, refusal::code},
+    message::{AnswerError, Message, Refusal, question::Round},
     proto::{
         Level,
         dice::Dice,
@@ -49,7 +45,6 @@ pub(super) type Answer = Result<Option<Message>, Unanswered>;
 pub(super) enum Unanswered {
     /// An earlier session has accepted the question, and its answer has ended with that session.
     AcceptedEarlier,
-    OldNode,
     Refused(Refusal),
     SessionOver,
     TooLarge {
@@ -59,18 +54,14 @@ pub(super) enum Unanswered {
 }
 
 impl Unanswered {
-    /// Converts this into the result of `ask`. Without `reports_handler_failures`, a failure counts as a refusal.
+    /// Converts this into the result of `ask`.
     ///
     /// If an earlier session accepted the question, the answer was lost with that session. That counts as a
     /// success without an answer.
-    pub(super) fn into_ask_result(
-        self,
-        reports_handler_failures: bool,
-    ) -> Result<Option<Message>, AnswerError> {
+    pub(super) fn into_ask_result(self) -> Result<Option<Message>, AnswerError> {
         Err(match self {
             Self::AcceptedEarlier => return Ok(None),
-            Self::OldNode => AnswerError::NoNode,
-            Self::Refused(refusal) if refusal.is_temporary() && reports_handler_failures => {
+            Self::Refused(refusal) if refusal.is_temporary() => {
                 AnswerError::Failed { reason: refusal.reason().to_owned() }
             }
             Self::Refused(refusal) => AnswerError::Refused { reason: refusal.reason().to_owned() },
@@ -86,9 +77,6 @@ impl From<Unanswered> for CallError {
     fn from(why: Unanswered) -> Self {
         match why {
             Unanswered::AcceptedEarlier | Unanswered::SessionOver => Self::SessionOver,
-            Unanswered::OldNode => {
-                Self::Refused(Refusal::own(code::UNAVAILABLE, SubscribeError::OldNode.to_string()))
-            }
             Unanswered::Refused(refusal) => Self::Refused(refusal),
             Unanswered::TooLarge { bytes, limit } => Self::TooLarge { bytes, limit },
         }
@@ -165,7 +153,7 @@ impl UnacknowledgedQuestion {
 enum Order {
     /// Nothing: answers and requests about channels reach no handler.
     None,
-    /// All pushes, and the other questions of this order. Raw routes and earlier versions have it.
+    /// All pushes, and the other questions of this order. Raw routes have it.
     Common { after: PushSerial },
     /// The pushes and questions to its own channel.
     OfChannel { after: PushSerial },
@@ -303,13 +291,6 @@ impl ClientQuestions {
     pub(super) fn handle_lost_answers(&mut self) {
         self.forget_withdrawal_request();
         self.backlog.retain(|key| self.open.get(key) == Some(&None));
-    }
-
-    /// Fails all open questions, because the node is of an earlier version that would treat them as ordinary
-    /// messages.
-    pub(super) fn handle_old_node(&mut self) {
-        self.unacknowledged.clear();
-        self.fail_open_questions(|_| true, &Unanswered::OldNode);
     }
 
     /// Handles a new session. Questions that were stored in the old session fail, because nobody will answer them.
@@ -673,11 +654,6 @@ mod tests {
         let given_up = questions.ask("a".into());
         questions.forget(&given_up);
         assert!(sent(&mut questions).is_empty());
-        let asked = questions.ask("b".into());
-        questions.answer("1.2", Ok("c".into()));
-        questions.handle_old_node();
-        assert!(sent(&mut questions).is_empty());
-        assert_eq!(questions.poll_answered(), Some((asked, Err(Unanswered::OldNode))));
     }
 
     #[test]

@@ -6,9 +6,9 @@
 use std::{
     collections::BTreeMap,
     future::Future,
-    pin::{Pin, pin},
+    pin::pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -291,17 +291,12 @@ impl Shared {
         self.as_one_user(self.queue_locks.acquire()).await
     }
 
-    /// Queues `message` behind those of earlier calls, once there is room.
-    pub(super) async fn push(&self, message: Message) -> Result<Pushed, PushError> {
-        self.push_in(self.acquire_permit().await?, message).await
-    }
-
-    /// Queues `message` once there is room, and releases the permit.
-    pub(super) async fn push_in(
+    /// Queues `message` once there is room, releases the permit, and waits for the acknowledgement.
+    pub(super) async fn push(
         &self,
-        _permit: QueuePermit,
+        permit: QueuePermit,
         message: Message,
-    ) -> Result<Pushed, PushError> {
+    ) -> Result<Acknowledgement, PushError> {
         check_length(&message)?;
         let room = self.reserve_queue_bytes(&message).await?;
         let (result, settled) = oneshot::channel();
@@ -311,7 +306,8 @@ impl Shared {
             state.pending_pushes.insert(serial, PendingPush { result, _room: room });
         }
         self.wake_connection();
-        Ok(Pushed(settled))
+        drop(permit);
+        settled.await.unwrap_or(Err(PushError::Ended))
     }
 
     /// Waits for `work` before a write. Fails if the write would then be sent for another user. If the credentials were
@@ -339,7 +335,7 @@ impl Shared {
     ) -> Result<Option<Message>, AnswerError> {
         let asking = async {
             let permit = self.acquire_permit().await.or(Err(AnswerError::SessionOver))?;
-            self.ask_raw(permit, message, InNewSession::MayRunAgain).await
+            self.ask_raw(permit, message).await
         };
         self.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
@@ -349,12 +345,9 @@ impl Shared {
         &self,
         permit: QueuePermit,
         message: Message,
-        in_new_session: InNewSession,
     ) -> Result<Option<Message>, AnswerError> {
-        let answer = self.ask(permit, message, in_new_session, None).await;
-        answer.or_else(|why| {
-            why.into_ask_result(self.read(|machine| machine.reports_handler_failures))
-        })
+        let answer = self.ask(permit, message, InNewSession::MayRunAgain, None).await;
+        answer.or_else(Unanswered::into_ask_result)
     }
 
     /// Queues a question, and waits for its answer. Dropping the future cancels the question.
@@ -503,21 +496,5 @@ impl Shared {
         let mut machine = ClientMachine::new(&config, clock::now());
         machine.poll_dial(clock::now()).expect("a new client dials at once");
         Self::new(machine)
-    }
-}
-
-/// A push in flight. This future is ready once the push is acknowledged, or has failed.
-///
-/// Dropping it does not stop the push, but its result is lost.
-#[derive(Debug)]
-#[must_use = "only this reports whether the push was stored"]
-pub struct Pushed(pub(super) oneshot::Receiver<Result<Acknowledgement, PushError>>);
-
-impl Future for Pushed {
-    type Output = Result<Acknowledgement, PushError>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let settled = ready!(Pin::new(&mut self.0).poll(cx));
-        Poll::Ready(settled.unwrap_or(Err(PushError::Ended)))
     }
 }

@@ -21,7 +21,7 @@ use super::{
     inbox::{Event, EventSelector, ListenerId, Next, Person, QueuedEvent},
     outbox::Acknowledgement,
     permits::QueuePermit,
-    shared::{InNewSession, Pushed, Shared, check_length},
+    shared::{InNewSession, Shared, check_length},
 };
 use crate::{
     id::{MessageId, SortKey, TopicName},
@@ -38,7 +38,7 @@ impl Client {
     ///
     /// [`Channel::on`] hears its events. Other messages come from [`next`](Self::next), with their topic. The channel
     /// comes back by itself after a lost connection and after an expired session: with what it has missed, or with a
-    /// [gap](super::Event::Gap). Any number of channels and [states](Self::follow) may hold one topic. The listeners
+    /// [gap](super::Event::Gap). Any number of channels and [states](Self::shared_state) may hold one topic. The listeners
     /// of each channel get the history that it asks for, but `next` gets each message once.
     ///
     /// # Examples
@@ -139,23 +139,10 @@ impl Channel {
     ///
     /// As for [`Client::push`].
     pub async fn push(&self, message: impl Into<Message>) -> Result<Acknowledgement, PushError> {
-        self.begin_push(message).await?.await
-    }
-
-    /// Does the same as [`Client::begin_push`].
-    ///
-    /// # Errors
-    ///
-    /// As for [`push`](Self::push).
-    ///
-    /// # Cancel safety
-    ///
-    /// As for [`Client::begin_push`].
-    pub async fn begin_push(&self, message: impl Into<Message>) -> Result<Pushed, PushError> {
         let message = message.into();
         let permit = self.acquire_permit().await?;
         let envelope = self.envelope(message).map_err(|reason| PushError::Refused { reason })?;
-        self.shared.push_in(permit, envelope).await
+        self.shared.push(permit, envelope).await
     }
 
     /// Does the same as [`Client::push_fleeting`].
@@ -188,7 +175,7 @@ impl Channel {
         let message = message.into();
         let asking = async {
             let (permit, envelope) = self.question(message).await?;
-            self.shared.ask_raw(permit, envelope, InNewSession::MayRunAgain).await
+            self.shared.ask_raw(permit, envelope).await
         };
         self.shared.within(within, asking).await.unwrap_or(Err(AnswerError::TimedOut { within }))
     }
@@ -200,10 +187,7 @@ impl Channel {
     }
 
     /// Waits for the permit to queue a question, and returns it with the question's envelope.
-    pub(super) async fn question(
-        &self,
-        message: Message,
-    ) -> Result<(QueuePermit, Message), AnswerError> {
+    async fn question(&self, message: Message) -> Result<(QueuePermit, Message), AnswerError> {
         let permit = self.acquire_permit().await.or(Err(AnswerError::SessionOver))?;
         let envelope = self.envelope(message).map_err(|reason| AnswerError::Refused { reason })?;
         Ok((permit, envelope))
@@ -315,12 +299,6 @@ impl Channel {
         let kind = format!("{}\n{name}", self.name);
         self.shared.command(|machine| machine.push_fleeting_as(kind, envelope));
         Ok(())
-    }
-
-    /// The former name of [`call_ephemeral`](Self::call_ephemeral).
-    #[deprecated(since = "0.2.2", note = "use `call_ephemeral`")]
-    pub fn call_fleeting(&self, name: &str, data: impl Serialize) -> Result<(), CallError> {
-        self.call_ephemeral(name, data)
     }
 
     /// Returns the text of a call, with this channel's key if it has one.

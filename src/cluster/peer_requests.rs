@@ -136,8 +136,7 @@ pub(super) async fn read_to_end(
 
 /// Why a request to another node failed. That node may still carry out the request.
 #[derive(Error)]
-#[non_exhaustive]
-pub enum AskError {
+pub(crate) enum AskError {
     /// The node did not answer within a second. Asking again may help.
     #[error("the node did not answer within a second")]
     Late,
@@ -153,7 +152,7 @@ pub enum AskError {
     /// The question or its answer is too long. Asking for less helps.
     #[error("the question or the answer is too long")]
     TooLong,
-    /// The link ended, or the node has a version that cannot answer. Asking again may help.
+    /// The link ended, or the node does not answer requests yet. Asking again may help.
     #[error("the node cannot answer: {0}")]
     Unanswered(#[source] Box<dyn std::error::Error + Send + Sync>),
 }

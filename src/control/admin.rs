@@ -95,7 +95,7 @@ async fn overview(State(state): State<SharedState>) -> Json<Value> {
     let listed = state.broadcasters.list(&state.node).await.len();
     // A list of `MAX_ITEMS` entries may have been cut off, so use the cluster's topic count if it is higher.
     let broadcasters = if listed < MAX_ITEMS.get() { listed } else { cluster.topics.max(listed) };
-    let node = state.node.report();
+    let node = state.node.own_report();
     Json(json!({
         "status": "UP",
         "version": env!("CARGO_PKG_VERSION"),
@@ -156,7 +156,7 @@ async fn resources(State(node): State<Node>) -> Json<Value> {
 }
 
 async fn handlers(State(node): State<Node>) -> Json<Value> {
-    let routes = node.report().routes;
+    let routes = node.own_report().routes;
     let handlers = routes.iter();
     let handlers =
         handlers.map(|route| json!({ "path": route.template, "className": route.handler }));
@@ -165,7 +165,7 @@ async fn handlers(State(node): State<Node>) -> Json<Value> {
 
 /// Lists this node's filters, which Atmosphere calls interceptors.
 async fn interceptors(State(node): State<Node>) -> Json<Value> {
-    let filters = node.report().filters;
+    let filters = node.own_report().filters;
     let filters = filters.iter();
     Json(
         filters
@@ -340,7 +340,7 @@ struct DashboardMetrics {
 impl DashboardMetrics {
     /// Sums the metrics of all nodes that answer. The numbers of topics and kept messages are this node's own.
     async fn gather(node: &Node) -> Self {
-        let usage = node.report().usage;
+        let usage = node.own_report().usage;
         let mut metrics =
             Self { broadcasters: usage.topics, kept_messages: usage.messages, ..Self::default() };
         let (reports, _unanswered) = node.gather(&OperatorRequest::Node).await;

@@ -232,11 +232,7 @@ fn is_of_another_machine(seed: &str) -> bool {
 }
 
 /// Starts the node, and Tower Control if the variables ask for it. An error names the variable that caused it.
-async fn start(mut builder: Builder, variables: Variables) -> Result<Node, StartError> {
-    // A start that blocks would keep the probes and the console silent.
-    if builder.mesh.licensing.if_full == IfFull::Block {
-        builder.mesh.licensing.if_full = IfFull::Wait;
-    }
+async fn start(builder: Builder, variables: Variables) -> Result<Node, StartError> {
     // First, so that most mistakes are found before the node joins its cluster.
     #[cfg(feature = "control")]
     let console = super::console::Console::prepare(&variables)?;

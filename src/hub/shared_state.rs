@@ -58,13 +58,11 @@ const ABANDON_AFTER: Duration = Duration::from_secs(60);
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(10);
 
 const NO_STATE: &str =
-    "this topic has no state: give it one with `Channel::map`, `Channel::load` or `Builder::state`";
+    "this topic has no state: give it one with `Channel::map` or `Channel::load`";
 
 /// The application's functions for states, and the loads that are under way.
 pub(crate) struct SharedStateLoader {
     pub(super) channels: ChannelKinds,
-    loaders: Vec<(Template, Loader)>,
-    versions: Vec<(Template, Loader, Duration)>,
     waiting_by_topic: Mutex<HashMap<TopicName, Arc<WaitingClients>>>,
     max_loads: usize,
     permits: Arc<Semaphore>,
@@ -127,8 +125,6 @@ impl Default for SharedStateLoader {
     fn default() -> Self {
         Self {
             channels: ChannelKinds::default(),
-            loaders: Vec::new(),
-            versions: Vec::new(),
             waiting_by_topic: Mutex::default(),
             max_loads: LOADS,
             permits: Arc::new(Semaphore::new(LOADS)),
@@ -139,24 +135,6 @@ impl Default for SharedStateLoader {
 }
 
 impl SharedStateLoader {
-    /// Adds the function for the states of a pattern. The error says why the pattern is invalid.
-    pub(crate) fn add(&mut self, pattern: &str, load: Loader) -> Result<(), String> {
-        self.loaders.push((Template::parse(pattern)?, load));
-        Ok(())
-    }
-
-    /// Adds the function for the versions of a pattern. The error says what is invalid.
-    pub(crate) fn add_version(
-        &mut self,
-        pattern: &str,
-        every: Duration,
-        load: Loader,
-    ) -> Result<(), String> {
-        check_interval(every)?;
-        self.versions.push((Template::parse(pattern)?, load, every));
-        Ok(())
-    }
-
     /// Sets how many loads run at once. The error says what is invalid.
     ///
     /// Periodic version checks may use only half of these, so that they leave room for clients.
@@ -177,24 +155,14 @@ impl SharedStateLoader {
     }
 
     fn state_loader(&self, topic: &TopicName) -> Option<(&Template, &Loader)> {
-        if let Some(kind) = self.channels.of(topic)
-            && let Some(load) = &kind.load
-        {
-            return Some((&kind.template, load));
-        }
-        let (pattern, load) = self.loaders.iter().find(|(pattern, _)| pattern.matches(topic))?;
-        Some((pattern, load))
+        let kind = self.channels.of(topic)?;
+        Some((&kind.template, kind.load.as_ref()?))
     }
 
     fn version_loader(&self, topic: &TopicName) -> Option<(&Template, &Loader, Duration)> {
-        if let Some(kind) = self.channels.of(topic)
-            && let Some((every, load)) = &kind.version
-        {
-            return Some((&kind.template, load, *every));
-        }
-        let (pattern, load, every) =
-            self.versions.iter().find(|(pattern, ..)| pattern.matches(topic))?;
-        Some((pattern, load, *every))
+        let kind = self.channels.of(topic)?;
+        let (every, load) = kind.version.as_ref()?;
+        Some((&kind.template, load, *every))
     }
 
     /// Waits for a permit of `quota`, and then for one of the node.

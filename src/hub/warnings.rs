@@ -243,7 +243,7 @@ incidents! {
         database. If loads are fast, raise `Builder::state_loads`, or share loads with `Versioned::same_for_all`";
     StateChecks, "state_checks": "the checks of states fall behind, so unpublished changes show late: first look at the \
         warning `state` and at the database. If that is healthy, give the checks a cheap query and a longer interval with \
-        `Channel::version` (`Builder::state_version` without an `App`), or raise `Builder::state_loads`";
+        `Channel::version`, or raise `Builder::state_loads`";
     Events, "events": "dropped events for operators, because too many came at once: use the metrics for counts";
 }
 

@@ -247,8 +247,6 @@ pub(crate) enum IfFull {
     Fail,
     /// It runs without clients until a seat is free.
     Wait,
-    /// It waits too, and its start returns only then.
-    Block,
 }
 
 impl LicenseSettings {

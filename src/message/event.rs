@@ -73,13 +73,6 @@ impl<T> Event<T> {
         Self { is_ephemeral: true, ..Self::new(name) }
     }
 
-    /// The former name of [`ephemeral`](Self::ephemeral).
-    #[deprecated(since = "0.2.2", note = "use `Event::ephemeral`")]
-    #[track_caller]
-    pub const fn fleeting(name: &'static str) -> Self {
-        Self::ephemeral(name)
-    }
-
     /// Returns the name.
     pub const fn name(self) -> &'static str {
         self.name
@@ -87,12 +80,6 @@ impl<T> Event<T> {
 
     /// Returns whether the event is [ephemeral](Self::ephemeral).
     pub const fn is_ephemeral(self) -> bool {
-        self.is_ephemeral
-    }
-
-    /// The former name of [`is_ephemeral`](Self::is_ephemeral).
-    #[deprecated(since = "0.2.2", note = "use `is_ephemeral`")]
-    pub const fn is_fleeting(self) -> bool {
         self.is_ephemeral
     }
 }

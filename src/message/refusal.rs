@@ -13,7 +13,7 @@ const MAX_DATA_BYTES: usize = 4 << 10;
 /// In a stored refusal, this invisible character separates the reason from its code and data.
 const DETAILS: char = '\u{2064}';
 
-/// This invisible character ends a stored refusal that is temporary. Nodes of earlier versions deliver both characters.
+/// This invisible character ends a stored refusal that is temporary.
 const TEMPORARY: char = '\u{2063}';
 
 /// The reason why a handler or a filter refuses a message, or why a guard or a sign-in refuses a client.

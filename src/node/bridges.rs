@@ -2,8 +2,7 @@
 //!
 //! Each bridge is a [job](super::jobs), which one node of the cluster runs at a time. The right to do so is its lease.
 //! The holder of the lease runs the bridge. Nodes also ask each other for their reports, which say how far a bridge has
-//! sent. The holder waits while another node reports that it runs the bridge. That is the last holder, or a node of a
-//! version up to `784da0be`, which takes no lease.
+//! sent. The holder waits while another node reports that it runs the bridge. That is the last holder.
 
 use std::{
     future::poll_fn,
@@ -64,9 +63,16 @@ impl Builder {
 impl Node {
     /// Returns the state of this node's [bridges](Builder::bridge), in the order in which they were added. Those
     /// that another node runs are on `standby`.
-    pub fn bridges(&self) -> Vec<BridgeReport> {
+    pub(crate) fn bridge_reports(&self) -> Vec<BridgeReport> {
         let tasks = self.inner.hooks.bridges.tasks.get().into_iter().flatten();
         tasks.map(|task| task.report()).collect()
+    }
+
+    /// Returns the same reports, for tests.
+    #[cfg(feature = "sim")]
+    #[doc(hidden)]
+    pub fn bridges(&self) -> Vec<BridgeReport> {
+        self.bridge_reports()
     }
 
     /// Returns the bridge reports for a peer. Fails until the bridges have started, because a peer that gets
@@ -75,7 +81,7 @@ impl Node {
         if self.inner.hooks.bridges.tasks.get().is_none() {
             return Err("the node is starting".to_owned());
         }
-        value(&self.bridges())
+        value(&self.bridge_reports())
     }
 
     /// Starts the bridges. Outgoing bridges forward every message that is published from now on.

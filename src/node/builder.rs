@@ -277,41 +277,6 @@ impl Builder {
         self
     }
 
-    /// Sets [`Limits::connections`].
-    #[deprecated(note = "set `Limits::connections`, and pass it to `Builder::limits`")]
-    pub fn max_connections(mut self, connections: usize) -> Self {
-        self.limits.connections = connections;
-        self
-    }
-
-    /// Sets [`Limits::parked_polls`].
-    #[deprecated(note = "set `Limits::parked_polls`, and pass it to `Builder::limits`")]
-    pub fn max_parked_polls(mut self, polls: usize) -> Self {
-        self.limits.parked_polls = polls;
-        self
-    }
-
-    /// Sets [`Limits::posted_bytes`].
-    #[deprecated(note = "set `Limits::posted_bytes`, and pass it to `Builder::limits`")]
-    pub fn max_posted_bytes(mut self, bytes: usize) -> Self {
-        self.limits.posted_bytes = bytes;
-        self
-    }
-
-    /// Sets [`Limits::sessions`].
-    #[deprecated(note = "set `Limits::sessions`, and pass it to `Builder::limits`")]
-    pub fn max_sessions(mut self, sessions: usize) -> Self {
-        self.limits.sessions = sessions;
-        self
-    }
-
-    /// Sets [`Limits::topics`].
-    #[deprecated(note = "set `Limits::topics`, and pass it to `Builder::limits`")]
-    pub fn max_topics(mut self, topics: usize) -> Self {
-        self.limits.topics = topics;
-        self
-    }
-
     /// Sets what happens to a connected client that reads too slowly. It happens once a limit, of its topic
     /// or of all topics, drops a message that the client has not received. Defaults to
     /// [`SlowConsumers::Gap`].
@@ -323,7 +288,7 @@ impl Builder {
         self
     }
 
-    /// Sets the size of the flight recorder, which lets this node [explain](crate::Node::explain) why a session
+    /// Sets the size of the flight recorder, which lets this node explain why a session
     /// got a message or did not. `sessions` is how many session events it keeps. `deliveries` is how many records
     /// it keeps of messages that were handed to clients' connections, or confirmed. At a limit the oldest record
     /// is removed.

@@ -15,11 +15,9 @@ use crate::{
 };
 
 impl Node {
-    /// Explains why a session got a message or did not, as far as this node alone can tell. The node
-    /// searches its records of the last 100,000 events, and does nothing else meanwhile.
-    ///
-    /// Other nodes know more about the messages that they accepted or delivered to their own clients: see
-    /// [`explain_everywhere`](Self::explain_everywhere).
+    /// Explains why a session got a message or did not, as far as this node alone can tell. This is for tests.
+    #[cfg(feature = "sim")]
+    #[doc(hidden)]
     pub fn explain(&self, message: MessageId, session: SessionId) -> Explanation {
         let calendar = calendar();
         let read_facts = |core: &Core| core.view().testify(message, session, None, calendar);
@@ -33,21 +31,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    ///
-    /// # Examples
-    ///
-    /// Why did this user not get that message?
-    ///
-    /// ```no_run
-    /// # async fn example(node: exosphere::Node) -> Result<(), Box<dyn std::error::Error>> {
-    /// let message = "c3dbc2f09a7e41d5-17".parse()?;
-    /// let session = "123e4567-e89b-42d3-a456-426614174000".parse()?;
-    /// let explanation = node.explain_everywhere(message, session).await;
-    /// println!("{}: {}", explanation.verdict, explanation.sentence);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub async fn explain_everywhere(
+    pub(crate) async fn explain_everywhere(
         &self,
         message: MessageId,
         session: SessionId,
@@ -85,7 +69,6 @@ impl Node {
         session: Option<SessionId>,
         principal: Option<Principal>,
     ) -> Vec<RefusalReport> {
-        // Nodes of earlier versions do not know this request, and have no refusals to report.
         let (answers, _unanswered) = self
             .gather::<Vec<RefusalReport>>(&OperatorRequest::Refusals { session, principal })
             .await;
@@ -113,7 +96,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn message_details(&self, message: MessageId) -> Option<MessageDetails> {
+    pub(crate) async fn message_details(&self, message: MessageId) -> Option<MessageDetails> {
         let (nodes, unanswered) = self.gather(&OperatorRequest::Fate(message)).await;
         let mut details = MessageDetails {
             id: message.to_string(),

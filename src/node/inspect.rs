@@ -27,8 +27,6 @@ use crate::{
     store::StoreState,
 };
 
-pub use sessions::InvalidSessionFilter;
-
 /// How many topics or sessions are searched before the core's lock is released.
 const SLICE: usize = 256;
 
@@ -44,7 +42,7 @@ pub(super) const MAX_REFUSALS: usize = 20;
 
 impl Node {
     /// Returns this node's report on itself.
-    pub fn report(&self) -> NodeReport {
+    pub(crate) fn own_report(&self) -> NodeReport {
         let own_limits = self.limits();
         let refusals = self.inner.hub.gate().refusals();
         let licensing = self.licensing();
@@ -84,16 +82,24 @@ impl Node {
         report
     }
 
+    /// Returns the same report, for tests.
+    #[cfg(feature = "sim")]
+    #[doc(hidden)]
+    pub fn report(&self) -> NodeReport {
+        self.own_report()
+    }
+
     /// Asks a node of the cluster for its report on itself.
     ///
     /// # Errors
     ///
-    /// [`AskError`](crate::AskError) says why the node did not answer.
+    /// `AskError` says why the node did not answer.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn report_of(&self, node: NodeId) -> Result<NodeReport, crate::AskError> {
+    #[cfg(feature = "control")]
+    pub(crate) async fn report_of(&self, node: NodeId) -> Result<NodeReport, super::AskError> {
         let mut report: NodeReport = self.ask(node, &OperatorRequest::Node).await?;
         report.member.this = node == self.id();
         Ok(report)

@@ -88,17 +88,17 @@ impl Node {
     /// Waits until the node knows whether it has a seat, and starts the task that follows later changes. If the seat is
     /// denied, shuts the node down and returns the error.
     ///
-    /// Unless the setting is `IfFull::Block`, also returns for a standby, and for a node that has not found its cluster
-    /// within `SEARCH_TIMEOUT`.
+    /// Also returns for a standby, and for a node that has not found its cluster within `SEARCH_TIMEOUT`.
     pub(super) async fn take_seat(&self) -> Result<(), StartError> {
         let Some(enforcer) = self.inner.mesh.enforcer() else { return Ok(()) };
         let mut seat_statuses = enforcer.lock().seat_status();
-        let blocks = enforcer.lock().if_full() == IfFull::Block;
         let ends_start = |seat_status: &SeatStatus, has_searched: bool| match seat_status {
             SeatStatus::Pending => false,
-            SeatStatus::Searching => has_searched && !blocks,
-            SeatStatus::Standby(_) => !blocks,
-            SeatStatus::Granted | SeatStatus::Excluded | SeatStatus::Denied(_) => true,
+            SeatStatus::Searching => has_searched,
+            SeatStatus::Standby(_)
+            | SeatStatus::Granted
+            | SeatStatus::Excluded
+            | SeatStatus::Denied(_) => true,
         };
         let ends_during_search = |seat_status: &SeatStatus| ends_start(seat_status, false);
         let ends_after_search = |seat_status: &SeatStatus| ends_start(seat_status, true);

@@ -366,17 +366,4 @@ mod tests {
         assert_eq!((core.topics, core.log.bytes.get(), core.sessions), (7, 9, 1_000_000));
         assert_eq!(core.log.floor, before.log.floor);
     }
-
-    #[test]
-    #[expect(deprecated, reason = "the released setters must still work")]
-    fn each_released_setter_changes_its_own_limit() {
-        let builder = crate::Node::builder("limits").max_connections(1).max_parked_polls(2);
-        let set = builder.max_posted_bytes(3).max_sessions(4).max_topics(5).limits;
-        let (connections, parked_polls, posted_bytes, sessions, topics) = (1, 2, 3, 4, 5);
-        let rest = Limits::default();
-        assert_eq!(
-            set,
-            Limits { connections, parked_polls, posted_bytes, sessions, topics, ..rest }
-        );
-    }
 }

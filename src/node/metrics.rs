@@ -19,7 +19,7 @@ impl Node {
     /// Returns the current metrics of this node.
     pub(crate) fn metrics(&self) -> String {
         let mut page = MetricsPage::default();
-        let report = self.report();
+        let report = self.own_report();
         write_node(&mut page, &report);
         if let Some(licensing) = &report.licensing {
             write_licensing(&mut page, licensing);
@@ -43,7 +43,7 @@ impl Node {
         self.write_streams(&mut page);
         write_calls(&mut page, &self.inner.routes.table().call_counts());
         #[cfg(any(feature = "nats", feature = "redis"))]
-        write_bridges(&mut page, &self.bridges());
+        write_bridges(&mut page, &self.bridge_reports());
         if let Some(statistics) = self.statistics() {
             write_clients(&mut page, &statistics);
             write_deliveries(&mut page, &statistics);

@@ -57,7 +57,7 @@ pub(crate) enum OperatorRequest {
     LogFilter(String),
     /// Reload the configuration. The answer is empty.
     Reload,
-    /// Read the watched files again. The answer is a list of what became of each. Earlier versions do not know this question.
+    /// Read the watched files again. The answer is a list of what became of each.
     ReloadFiles,
     /// Drain the node. The answer is empty, and comes before the drain begins.
     Drain {
@@ -77,7 +77,7 @@ pub(super) const MAX_ASKED_SESSIONS: usize = 1_000;
 pub(super) const MAX_FAILED_CALLS: usize = 100;
 
 /// What every version answers to a request of a later one.
-pub(super) const UNKNOWN_QUESTION: &str = "the node does not know this question";
+const UNKNOWN_QUESTION: &str = "the node does not know this question";
 
 /// A node's answer, or why it could not answer.
 pub(super) type OperatorResponse = Result<Value, String>;
@@ -161,7 +161,7 @@ impl Node {
     /// Carries out a request on this node, and returns the result as JSON.
     async fn answer(&self, request: OperatorRequest) -> OperatorResponse {
         match request {
-            OperatorRequest::Node => value(&self.report()),
+            OperatorRequest::Node => value(&self.own_report()),
             OperatorRequest::Connections(sessions) => value(&self.connections(&sessions)),
             OperatorRequest::Request(session) => value(&self.request(&session)),
             OperatorRequest::Change(change) => {

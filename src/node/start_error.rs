@@ -118,11 +118,9 @@ pub enum StartError {
         /// What is wrong with it.
         why: String,
     },
-    /// The pattern or the interval of a [state](crate::Builder::state) is invalid.
-    #[error("invalid state of {pattern:?}: {why}")]
+    /// The [limit on loads](crate::Builder::state_loads) of shared states is invalid.
+    #[error("invalid setting for shared states: {why}")]
     InvalidState {
-        /// The pattern.
-        pattern: String,
         /// What is wrong.
         why: String,
     },

@@ -179,8 +179,7 @@ fn sentence(near: &NearLimit) -> String {
              `Limits::sessions` and `Limits::memory_bytes` to what the other nodes have"
         ),
         LimitKind::SnapshotOut => format!(
-            "node {peer} does not take over snapshots of {mib} MiB, so it cannot catch up: see its log, \
-             and upgrade it if it is of an earlier version, which takes 1024 MiB at most"
+            "node {peer} does not take over snapshots of {mib} MiB, so it cannot catch up: see its log"
         ),
         LimitKind::Unconfirmed => format!(
             "node {peer} has yet to confirm {used} operations, and from {limit} on needs a snapshot of \

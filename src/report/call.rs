@@ -57,8 +57,7 @@ impl CallFilter {
     }
 }
 
-/// The calls of one handler in a span of time. Those of several nodes can be added. Version 0.2.1 reports each run as
-/// a call.
+/// The calls of one handler in a span of time. Those of several nodes can be added.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(crate) struct RecentCalls {

@@ -8,91 +8,88 @@ use crate::proto::{Accounting, Tally};
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct MessageEntry {
+pub(crate) struct MessageEntry {
     /// The id of the message.
-    pub id: String,
+    pub(crate) id: String,
     /// The id of the node that published the message.
-    pub origin: String,
+    pub(crate) origin: String,
     /// The length of the message, in bytes.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// The content of a text message: the first 4,096 bytes.
-    pub text: Option<String>,
+    pub(crate) text: Option<String>,
     /// The content of a binary message, in base64: the first 4,096 bytes.
-    pub base64: Option<String>,
+    pub(crate) base64: Option<String>,
     /// Whether `text` or `base64` holds only the beginning of the content.
-    pub cut: bool,
+    pub(crate) cut: bool,
     /// The recipients: `everyone`, `only` the named sessions, or all `except` the named sessions.
-    pub to: String,
+    pub(crate) to: String,
     /// The named sessions: the first 64.
-    pub named: Vec<String>,
+    pub(crate) named: Vec<String>,
     /// How many sessions are named in total.
-    pub named_in_all: usize,
+    pub(crate) named_in_all: usize,
     /// The client's push that led to the message, if there is one.
-    pub cause: Option<String>,
+    pub(crate) cause: Option<String>,
     /// When the message was published, by the clock of its node. None if that node is too old to say.
-    pub published_ms: Option<u64>,
+    pub(crate) published_ms: Option<u64>,
     /// When the node that answers stored the message, or restored it after a start.
-    pub stored_ms: Option<u64>,
+    pub(crate) stored_ms: Option<u64>,
     /// How many recipients have not confirmed the message, as far as this node has heard. None if there are too
     /// many sessions to count: request the message's details instead.
-    pub waiting: Option<usize>,
+    pub(crate) waiting: Option<usize>,
     /// Whether a recipient's session has expired without acknowledging the message.
-    pub missed: bool,
+    pub(crate) missed: bool,
 }
 
 /// What became of a message, in the whole cluster.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct MessageDetails {
+pub(crate) struct MessageDetails {
     /// The id of the message.
-    pub id: String,
+    pub(crate) id: String,
     /// The id of the node on which the message was published.
-    pub origin: String,
+    pub(crate) origin: String,
     /// The topic of the message, if any node knows it.
-    pub topic: Option<String>,
+    pub(crate) topic: Option<String>,
     /// The ids of the nodes that still keep the message.
-    pub kept_on: Vec<String>,
+    pub(crate) kept_on: Vec<String>,
     /// How many sessions now in the topic are recipients of the message, if it is kept.
-    pub sessions: usize,
+    pub(crate) sessions: usize,
     /// How many of these sessions are past the message: they have it, or joined after it.
-    pub acknowledged: usize,
+    pub(crate) acknowledged: usize,
     /// The ids of the sessions that are not past the message: the first 64.
-    pub waiting: Vec<String>,
+    pub(crate) waiting: Vec<String>,
     /// Whether a recipient's session has expired without acknowledging the message.
-    pub missed: bool,
+    pub(crate) missed: bool,
     /// What became of the message on each node that answered.
-    pub nodes: Vec<FateReport>,
+    pub(crate) nodes: Vec<FateReport>,
     /// The ids of the nodes that did not answer.
-    pub unanswered: Vec<String>,
+    pub(crate) unanswered: Vec<String>,
 }
 
 /// What became of a message on a node.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct FateReport {
+pub(crate) struct FateReport {
     /// The node's id.
-    pub node: String,
+    pub(crate) node: String,
     /// The fate of the message on this node: `kept`, `acknowledged`, `expired`, `dropped`, `unheard`, or
     /// `forgotten`.
-    pub fate: String,
+    pub(crate) fate: String,
     /// Whether a recipient's session has expired without acknowledging the message.
-    pub missed: bool,
+    pub(crate) missed: bool,
     /// The cause, if the message was dropped.
-    pub cause: Option<String>,
+    pub(crate) cause: Option<String>,
     /// The topic of the message.
-    pub topic: Option<String>,
+    pub(crate) topic: Option<String>,
     /// How many sessions now in the topic are recipients of the message, if it is kept.
-    pub sessions: usize,
+    pub(crate) sessions: usize,
     /// How many of these sessions are past the message, as far as this node has heard: they have it, or
     /// joined after it.
-    pub acknowledged: usize,
+    pub(crate) acknowledged: usize,
     /// The ids of the sessions that are not past the message: the first 64.
-    pub waiting: Vec<String>,
+    pub(crate) waiting: Vec<String>,
 }
 
 /// What became of the accepted messages. Each accepted message also counts in exactly one of the other fields,
@@ -202,74 +199,70 @@ impl AccountingReport {
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct TopicReport {
+pub(crate) struct TopicReport {
     /// The name of the topic.
-    pub name: String,
+    pub(crate) name: String,
     /// How many sessions read the topic, on all nodes.
-    pub sessions: usize,
+    pub(crate) sessions: usize,
     /// How many messages are kept.
-    pub messages: usize,
+    pub(crate) messages: usize,
     /// How much memory the kept messages take, in bytes.
-    pub bytes: usize,
+    pub(crate) bytes: usize,
     /// Whether the topic is closed: nobody can publish to it or join it until it is opened.
-    pub closed: bool,
+    pub(crate) closed: bool,
     /// How many messages the topic keeps for later readers at most. 0 if it has no history.
-    pub history_messages: usize,
+    pub(crate) history_messages: usize,
     /// Whether each new reader gets the latest message.
-    pub last_value: bool,
+    pub(crate) last_value: bool,
     /// What became of all messages that the node stored in this topic.
-    pub accounting: AccountingReport,
+    pub(crate) accounting: AccountingReport,
 }
 
 /// A session that reads a topic.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct ReaderReport {
+pub(crate) struct ReaderReport {
     /// The session's id.
-    pub session: String,
+    pub(crate) session: String,
     /// The id of the node to which the session's client is, or was, connected.
-    pub node: String,
+    pub(crate) node: String,
     /// Whether the session's client is connected: `attached`, or `detached`.
-    pub state: String,
+    pub(crate) state: String,
     /// How far the session has read, as a position token.
-    pub position: String,
+    pub(crate) position: String,
     /// How many of the newest 128 messages the session has yet to get.
-    pub pending: usize,
+    pub(crate) pending: usize,
 }
 
 /// A message that waits to be published later, once or again and again.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct ScheduleReport {
+pub(crate) struct ScheduleReport {
     /// The topic.
-    pub topic: String,
+    pub(crate) topic: String,
     /// The name by which the message is cancelled or replaced.
-    pub name: String,
+    pub(crate) name: String,
     /// When it is published next.
-    pub due_ms: u64,
+    pub(crate) due_ms: u64,
     /// The interval at which the message repeats. None if it is published once.
-    pub period_ms: Option<u64>,
+    pub(crate) period_ms: Option<u64>,
     /// How often it has been due. A period that passed while no node could publish it counts too.
-    pub published: u64,
+    pub(crate) published: u64,
 }
 
 /// An exclusive subscription, which only one node of the cluster reads.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct SubscriptionReport {
+pub(crate) struct SubscriptionReport {
     /// The topic or the pattern.
-    pub topics: String,
+    pub(crate) topics: String,
     /// The name of the subscription.
-    pub name: String,
+    pub(crate) name: String,
     /// The id of the node that currently consumes the subscription. None if no live node does.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// When its position or its node changed last.
-    pub changed_ms: u64,
+    pub(crate) changed_ms: u64,
 }

@@ -10,108 +10,103 @@ use crate::proto::{DeliveryFacts, DropCause, Ending, Explanation, Kept, Outcome,
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct SessionReport {
+pub(crate) struct SessionReport {
     /// The id of the session.
-    pub id: String,
+    pub(crate) id: String,
     /// The path that the client requested.
-    pub path: String,
+    pub(crate) path: String,
     /// The id of the node to which the client is, or was, connected.
-    pub node: String,
+    pub(crate) node: String,
     /// Whether the client is connected: `attached`, or `detached`.
-    pub state: String,
+    pub(crate) state: String,
     /// Why the client is not connected. None if it is connected.
-    pub detached: Option<String>,
+    pub(crate) detached: Option<String>,
     /// How the client is connected. None if it is not, or if its node did not answer.
-    pub connection: Option<ConnectionReport>,
+    pub(crate) connection: Option<ConnectionReport>,
     /// The user of the client, if the application has authenticated it.
-    pub principal: Option<String>,
+    pub(crate) principal: Option<String>,
     /// How many topics the session reads.
-    pub topics: usize,
+    pub(crate) topics: usize,
     /// How many messages the session has yet to get, of the newest 128 of each topic.
-    pub pending: usize,
+    pub(crate) pending: usize,
 }
 
 /// Everything that is known of a session.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct SessionDetails {
+pub(crate) struct SessionDetails {
     /// The session's summary, as lists show it.
-    pub session: SessionReport,
+    pub(crate) session: SessionReport,
     /// How many times the session has been attached to a connection.
-    pub epoch: u64,
+    pub(crate) epoch: u64,
     /// Whether the handler's `ready` has run for this session.
-    pub ready: bool,
+    pub(crate) ready: bool,
     /// The topics that the session reads.
-    pub memberships: Vec<MembershipReport>,
+    pub(crate) memberships: Vec<MembershipReport>,
     /// How many pushes of the client the handler has not finished.
-    pub open_pushes: usize,
+    pub(crate) open_pushes: usize,
     /// The request of the client. None if it is not connected, or if its node did not answer.
-    pub request: Option<RequestReport>,
+    pub(crate) request: Option<RequestReport>,
     /// Whether an operator tracks this session on the answering node, whose event stream then reports its changes.
-    pub tracked: bool,
+    pub(crate) tracked: bool,
 }
 
 /// A person who is present: an authenticated user with all their sessions, or one anonymous session.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct PersonReport {
+pub(crate) struct PersonReport {
     /// The user, if the application has authenticated the client.
-    pub principal: Option<String>,
+    pub(crate) principal: Option<String>,
     /// The ids of the person's connected sessions, at most 100. If the last one has just lost its client, it is still
     /// listed. `session_count` has the total.
-    pub sessions: Vec<String>,
+    pub(crate) sessions: Vec<String>,
     /// How many connected sessions the person has.
-    pub session_count: usize,
+    pub(crate) session_count: usize,
     /// The attributes that the application has set.
-    pub attributes: BTreeMap<String, serde_json::Value>,
+    pub(crate) attributes: BTreeMap<String, serde_json::Value>,
 }
 
 /// An explanation of why somebody counts as present in a topic, or as connected at all, or does not.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct PresenceReport {
+pub(crate) struct PresenceReport {
     /// The user, or the id of a session without one.
-    pub person: String,
+    pub(crate) person: String,
     /// The topic. None for the whole cluster.
-    pub topic: Option<String>,
+    pub(crate) topic: Option<String>,
     /// When the report was made.
-    pub at_ms: u64,
+    pub(crate) at_ms: u64,
     /// Whether the person counts as present.
-    pub present: bool,
+    pub(crate) present: bool,
     /// When the person's presence ends, if no session is connected there any more and none reconnects.
-    pub until_ms: Option<u64>,
+    pub(crate) until_ms: Option<u64>,
     /// The answer and its reason, as a sentence for people.
-    pub sentence: String,
+    pub(crate) sentence: String,
     /// The sessions that make the person count as present, at most 100: the connected ones, or else the one that
     /// disconnected last.
-    pub counted: Vec<SessionReport>,
+    pub(crate) counted: Vec<SessionReport>,
     /// The person's other sessions, at most 100: their clients are gone, or they are not in the topic.
-    pub others: Vec<SessionReport>,
+    pub(crate) others: Vec<SessionReport>,
     /// The ids of the nodes that did not answer. The connection times of their clients are unknown.
-    pub unanswered: Vec<String>,
+    pub(crate) unanswered: Vec<String>,
 }
 
 /// The membership of a session in a topic.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct MembershipReport {
+pub(crate) struct MembershipReport {
     /// The topic.
-    pub topic: String,
+    pub(crate) topic: String,
     /// How far the client has read, as a position token.
-    pub position: String,
+    pub(crate) position: String,
     /// How many of the newest 1,024 messages the session has yet to get.
-    pub pending: usize,
+    pub(crate) pending: usize,
     /// Whether the session has left the topic, and still gets only what was published before.
-    pub left: bool,
+    pub(crate) left: bool,
 }
 
 /// A filter for sessions. A session matches if all of these conditions are true.
@@ -119,116 +114,110 @@ pub struct MembershipReport {
 #[cfg_attr(feature = "control", derive(utoipa::IntoParams))]
 #[cfg_attr(feature = "control", into_params(parameter_in = Query))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct SessionFilter {
+pub(crate) struct SessionFilter {
     /// The session reads this topic.
-    pub topic: Option<String>,
+    pub(crate) topic: Option<String>,
     /// The client requested this path.
-    pub path: Option<String>,
+    pub(crate) path: Option<String>,
     /// The session belongs to the node with this id.
-    pub node: Option<String>,
+    pub(crate) node: Option<String>,
     /// The session is `attached`, or `detached`.
-    pub state: Option<String>,
+    pub(crate) state: Option<String>,
     /// The client uses this transport: `websocket`, `event_stream`, `streaming`, `long_polling`, `jsonp`,
     /// `grpc`, `socketio_websocket` or `socketio_polling`.
-    pub transport: Option<String>,
+    pub(crate) transport: Option<String>,
     /// The client is this user, as the application has authenticated it.
-    pub principal: Option<String>,
+    pub(crate) principal: Option<String>,
     /// The session's id begins with this text.
-    pub prefix: Option<String>,
+    pub(crate) prefix: Option<String>,
 }
 
 /// How a session's client is connected, as its node knows.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct ConnectionReport {
+pub(crate) struct ConnectionReport {
     /// The transport.
-    pub transport: String,
+    pub(crate) transport: String,
     /// The kind of evidence by which the node knows that the client has received a message.
-    pub evidence: String,
+    pub(crate) evidence: String,
     /// When the client connected.
-    pub since_ms: Option<u64>,
+    pub(crate) since_ms: Option<u64>,
     /// The address of the client, or of the proxy in front of it.
-    pub address: Option<String>,
+    pub(crate) address: Option<String>,
     /// The program that the client names as its user agent.
-    pub user_agent: Option<String>,
+    pub(crate) user_agent: Option<String>,
 }
 
 /// The request with which a session's client connected, without credentials.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct RequestReport {
+pub(crate) struct RequestReport {
     /// The part of the URL after the `?`.
-    pub query: String,
+    pub(crate) query: String,
     /// The names and values of the headers.
-    pub headers: Vec<(String, String)>,
+    pub(crate) headers: Vec<(String, String)>,
 }
 
 /// An explanation of why a session got a message or did not, from what all nodes know.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct ExplanationReport {
+pub(crate) struct ExplanationReport {
     /// The message's id.
-    pub message: String,
+    pub(crate) message: String,
     /// The session's id.
-    pub session: String,
+    pub(crate) session: String,
     /// The topic of the message, if any node knows it.
-    pub topic: Option<String>,
+    pub(crate) topic: Option<String>,
     /// The result: `acknowledged`, `delivered`, `in_flight`, `never_joined`, `joined_later`, `left_before`,
     /// `not_addressed`, `closed`, `withdrawn`, `dropped`, `expired`, `gap`, or `unknown`.
-    pub verdict: String,
+    pub(crate) verdict: String,
     /// The cause, if the message was dropped: `topic_messages`, `topic_bytes`, `node_bytes`, or `unheard`.
-    pub cause: Option<String>,
+    pub(crate) cause: Option<String>,
     /// The result and its reason, as a sentence for people. If the result is unknown, the sentence says
     /// what information is missing.
-    pub sentence: String,
+    pub(crate) sentence: String,
     /// The recorded steps, with times from the clocks of the nodes.
-    pub steps: Vec<StepReport>,
+    pub(crate) steps: Vec<StepReport>,
     /// What became of the message on each node that answered.
-    pub nodes: Vec<KeptReport>,
+    pub(crate) nodes: Vec<KeptReport>,
     /// The ids of the nodes that did not answer.
-    pub unanswered: Vec<String>,
+    pub(crate) unanswered: Vec<String>,
 }
 
 /// A recorded step on the way of a message to a session.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct StepReport {
+pub(crate) struct StepReport {
     /// When the step happened.
-    pub at_ms: u64,
+    pub(crate) at_ms: u64,
     /// The id of the node on which the step happened.
-    pub node: String,
+    pub(crate) node: String,
     /// The kind of the step: `accepted`, `stored`, `ended`, `attached`, `detached`, `claimed`, `adopted`,
     /// `joined`, `left`, `gap`, `given`, `withheld`, `confirmed`, or `closed`. Also `refused`, `slowed`, `dropped`
     /// and `lost`, for what recently happened to the session or its user.
-    pub what: String,
+    pub(crate) what: String,
     /// The details, as text for people.
-    pub detail: String,
+    pub(crate) detail: String,
 }
 
 /// What became of a message on a node.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
-#[non_exhaustive]
-pub struct KeptReport {
+pub(crate) struct KeptReport {
     /// The node's id.
-    pub node: String,
+    pub(crate) node: String,
     /// The fate of the message on this node: `kept`, `acknowledged`, `expired`, `dropped`, `unheard`, or
     /// `forgotten`.
-    pub fate: String,
+    pub(crate) fate: String,
     /// The cause, if the message was dropped.
-    pub cause: Option<String>,
+    pub(crate) cause: Option<String>,
     /// When the node stored the message.
-    pub stored_ms: Option<u64>,
+    pub(crate) stored_ms: Option<u64>,
 }
 
 impl ExplanationReport {

@@ -351,21 +351,6 @@ impl Builder {
         self
     }
 
-    /// Gives topics a state on every node: see [`Builder::state`](crate::Builder::state).
-    pub fn state<F, Fut>(mut self, pattern: &str, load: F) -> Self
-    where
-        F: Fn(Access) -> Fut + Clone + Send + Sync + 'static,
-        Fut: Future<Output = Result<crate::Versioned, crate::HandlerError>> + Send + 'static,
-    {
-        self.settings.retention.add_state(pattern);
-        let own = pattern.to_owned();
-        let add = move |gate: &mut Gate| {
-            gate.states.add(&own, crate::api::state::state_loader(load.clone()))
-        };
-        self.settings.gate.push((pattern.to_owned(), Box::new(add)));
-        self
-    }
-
     /// Sets rate limits on every node: see [`Builder::rate_limit`](crate::Builder::rate_limit).
     pub fn rate_limit(mut self, pattern: &str, rates: Rates) -> Self {
         let own = pattern.to_owned();

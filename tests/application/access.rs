@@ -149,6 +149,7 @@ async fn nobody_hears_that_a_post_without_a_session_has_passed_ready() {
     assert_eq!(node.topic("/room").unwrap().members().len(), 1);
 }
 
+#[cfg(feature = "control")]
 #[tokio::test]
 async fn handlers_read_claims_on_any_node_and_operators_do_not() {
     let place = Place::new("claims");
@@ -161,8 +162,8 @@ async fn handlers_read_claims_on_any_node_and_operators_do_not() {
     assert_eq!(session.claims::<String>().unwrap().as_deref(), Some("editor"));
     let other_type = session.claims::<u32>().unwrap_err();
     let principal = session.principal();
-    let details = first.session_details(id).await.unwrap();
-    let shown = format!("{other_type} {principal:?} {}", serde_json::to_string(&details).unwrap());
+    let details = crate::support::Tower::of(first).get(&format!("/api/v1/sessions/{id}")).await;
+    let shown = format!("{other_type} {principal:?} {details}");
     assert!(!shown.replace("role=editor", "").contains("editor"), "{shown}");
 
     let again = format!(
@@ -251,13 +252,15 @@ async fn operators_see_who_was_refused_and_why() {
     let counted = metrics.lines().find(|line| line.starts_with("exosphere_clients_refused_total{"));
     let counted = counted.unwrap_or_else(|| panic!("{metrics}"));
     assert!(counted.contains(r#"route="/room/{name}""#) && counted.ends_with(" 1"), "{counted}");
-    let absent = here.node.explain_presence("gil", None).await.unwrap().sentence;
+    let absent = here.get("/api/v1/explain/presence?person=gil").await["sentence"].to_string();
     assert!(absent.contains("refused at /room/a (guard): guests of a only read"), "{absent}");
 
     let events =
         Stream::open(here.http, "/room/a?user=gil&role=guest&X-Atmosphere-Transport=sse", &[])
             .await;
     let message = here.node.topic("/room/a").unwrap().publish("text").await.unwrap().id();
-    let explained = here.node.explain_everywhere(message, events.id().parse().unwrap()).await;
-    assert!(explained.steps.iter().any(|step| step.what == "refused"), "{explained:?}");
+    let explained =
+        here.get(&format!("/api/v1/explain?message={message}&session={}", events.id())).await;
+    let steps = explained["steps"].as_array().unwrap();
+    assert!(steps.iter().any(|step| step["what"] == "refused"), "{explained}");
 }

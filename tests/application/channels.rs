@@ -13,6 +13,7 @@ use exosphere::{
     Access, AnswerError, Builder, Close, CloseCode, Durability, History, Message, Node, Principal,
     Refusal, Session,
     client::{Client, Event, PushError, SubscribeError},
+    live::App,
 };
 
 use crate::support::{Place, Relay, TIMEOUT, limits, meet, serve, until, within};
@@ -61,7 +62,7 @@ fn site(place: &Place, banned: &Banned) -> Builder {
     });
     builder
         .history("/kept/{id}", History::default())
-        .inbox(History { messages: 3, ..History::default() })
+        .mount(App::new().inbox(History { messages: 3, ..History::default() }))
 }
 
 async fn start(place: &Place, banned: &Banned) -> (Node, SocketAddr) {

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, net::SocketAddr};
 
 use axum::{Router, extract::State, http::HeaderMap, routing::get};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use exosphere::{Builder, History, Node, Rate, Rates};
+use exosphere::{Builder, History, Node, Rate, Rates, live::App};
 use serde_json::json;
 use tokio::{io::AsyncWriteExt, net::TcpSocket};
 
@@ -16,7 +16,7 @@ use crate::{
 fn site(place: &Place) -> Builder {
     let history = History { messages: 1_000, ..History::default() };
     let builder = place.node().authenticate(sign_in).route("/room/{name}", publish);
-    let builder = builder.inbox(History::default());
+    let builder = builder.mount(App::new().inbox(History::default()));
     builder.authorize("/room/{name}", async |_| Ok(())).history("/room/{name}", history)
 }
 

@@ -14,7 +14,8 @@ use std::{
 };
 
 use crate::support::{
-    self, Chat, Mark, Place, TIMEOUT, example, get, limit, now, publish, sees, spawn, until, within,
+    self, Chat, Mark, Place, TIMEOUT, begin, example, get, limit, now, publish, sees, spawn, until,
+    within,
 };
 use exosphere::{
     Builder, Node, Pace, PublishError, Security, ServeError,
@@ -125,7 +126,7 @@ fn push(
         let (mut pushed, mut acknowledged) = (Vec::new(), BTreeSet::new());
         while !stop.load(Ordering::Acquire) {
             let text = format!("{publisher} {}", pushed.len());
-            pushed.push((client.begin_push(&*text).await.unwrap(), text));
+            pushed.push((begin(client.push(text.clone())), text));
             tokio::time::sleep(Duration::from_millis(4)).await;
         }
         for (push, text) in pushed {

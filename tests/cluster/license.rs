@@ -10,9 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use crate::support::{
-    Chat, Client, Mark, Place, TIMEOUT, example, sees, serve, spawn, until, within,
-};
+use crate::support::{Chat, Client, Mark, Place, TIMEOUT, example, sees, serve, until, within};
 use exosphere::{
     Builder, Close, Grant, License, MemberState, Message, NotInForce, PublicKey, Session,
     SigningKey, StartError,
@@ -99,18 +97,16 @@ async fn exactly_one_of_two_nodes_gets_the_last_licence_place() {
 }
 
 #[tokio::test]
-#[expect(deprecated, reason = "its start must still block")]
-async fn a_standby_node_starts_once_a_licence_place_is_free() {
+async fn a_standby_node_serves_once_a_licence_place_is_free() {
     let place = Place::new("standby");
     let first = product(&place).start().await.unwrap();
-    let waiting = spawn(product(&place).standby(true).start());
+    let second = product(&place).wait_for_seat(true).start().await.unwrap();
     sees(&first, 2).await;
-    // A later node without standby is refused. That takes long enough for the standby node to have started, if it
+    // A later node without standby is refused. That takes long enough for the standby node to have become active, if it
     // wrongly could.
     let refused = product(&place).start().await.unwrap_err();
     // Only `max` is checked: on a busy machine, the refused node may still count the standby node as active.
     assert!(matches!(refused, StartError::MaxLicenses { max: 1, .. }), "{refused:?}");
-    assert!(!waiting.is_finished());
     sees(&first, 2).await;
     let states = |node: &exosphere::Node| {
         let roster = node.members().current();
@@ -120,7 +116,6 @@ async fn a_standby_node_starts_once_a_licence_place_is_free() {
     seen.sort_by_key(|&(this, _)| this);
     assert_eq!(seen, [(false, MemberState::Joining), (true, MemberState::Active)]);
     first.shutdown().await;
-    let second = within(TIMEOUT, "there is a place", waiting).await.unwrap().unwrap();
     until("the node is active", || states(&second) == [(true, MemberState::Active)]).await;
     let mut client = Client::new(serve(&second), "/echo").await;
     client.send("hello").await;

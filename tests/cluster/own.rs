@@ -4,7 +4,6 @@ use std::{
     collections::VecDeque,
     io,
     net::SocketAddr,
-    num::NonZeroUsize,
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
@@ -123,9 +122,12 @@ async fn an_application_can_bring_its_own_broker() {
         spawn(lead(Arc::clone(&broker), node.clone()));
     }
     // A message may be repeated if the exclusive subscription moves to another node.
-    let reader = |node: &Node| node.subscription_reports(None, NonZeroUsize::MIN).items.pop()?.node;
-    let agree = || reader(&nodes[0]).is_some_and(|first| reader(&nodes[1]) == Some(first));
-    until("the nodes agree on who reads the chats", agree).await;
+    let towers = nodes.clone().map(crate::support::Tower::of);
+    let reader =
+        async |at: usize| towers[at].get("/api/v1/subscriptions").await["items"][0]["node"].take();
+    let agreeing =
+        async { while reader(0).await.is_null() || reader(0).await != reader(1).await {} };
+    within(TIMEOUT, "the nodes agree on who reads the chats", agreeing).await;
     broker.orders.lock().unwrap().extend(0..20);
     for number in 0..20 {
         let order = within(TIMEOUT, "the order comes", orders.next()).await;

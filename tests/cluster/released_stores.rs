@@ -7,7 +7,7 @@ use std::{fs, time::Duration};
 use crate::support::{Client, Place, TIMEOUT, publish, repository, serve, within};
 use exosphere::{
     Builder, History, Message, Node, StartAt, StoreState, StreamEnd, StreamEvent,
-    SubscriptionEvent, Topic,
+    SubscriptionEvent, Topic, live::App,
 };
 
 /// Starts a node on a copy of the store that `commit` wrote, and checks that every record was usable.
@@ -147,7 +147,10 @@ async fn find_inbox_stream_and_reader(commit: &str) {
     let place = Place::new(&format!("store-{commit}"));
     let history = History { kept_for: Duration::MAX, ..History::default() };
     let rules = |builder: Builder| {
-        builder.inbox(history).history("/orders", history).streams_kept_for(history.kept_for)
+        builder
+            .mount(App::new().inbox(history))
+            .history("/orders", history)
+            .streams_kept_for(history.kept_for)
     };
     let node = open(commit, &place, rules).await;
 

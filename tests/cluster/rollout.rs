@@ -14,6 +14,7 @@ use std::{
 use exosphere::{
     DatagramSocket, History, Node, Pace, StreamEnd, StreamEvent,
     client::{Client, Event},
+    live::App,
 };
 use rustix::process::Signal;
 use tokio::{
@@ -96,7 +97,8 @@ async fn application(Role { mut builder, argument }: Role) {
         builder = builder.seed(argument);
     }
     let builder = builder.own_socket(SlowSocket { socket, links: Mutex::default() });
-    let builder = builder.history("/room/*", History::default()).inbox(History::default());
+    let builder =
+        builder.history("/room/*", History::default()).mount(App::new().inbox(History::default()));
     let node = builder.route("/live", publish).start().await.unwrap();
     let http = serve(&node);
     let mut terminate = signal(SignalKind::terminate()).unwrap();

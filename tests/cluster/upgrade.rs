@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Place, TIMEOUT, publish, reserved_addr, spawn, within};
+use crate::support::{Place, TIMEOUT, begin, publish, reserved_addr, spawn, within};
 use exosphere::{
     Node, Pace,
     client::{Client, Event},
@@ -59,7 +59,7 @@ async fn push(publisher: usize, client: &Client, stop: &watch::Receiver<bool>) -
     let mut number = 0;
     let mut waiting = Vec::new();
     while !*stop.borrow() {
-        waiting.push(client.begin_push(format!("{publisher} {number}")).await.unwrap());
+        waiting.push(begin(client.push(format!("{publisher} {number}"))));
         number += 1;
         tokio::time::sleep(EVERY).await; // This sets the load, and waits for no event.
     }

@@ -7,7 +7,9 @@ use std::{
 };
 
 use axum::body::Body;
-use exosphere::{Builder, Control, ControlError, Durability, History, Message, Node, Role, Topic};
+use exosphere::{
+    Builder, Control, ControlError, Durability, History, Node, Role, Topic, live::App,
+};
 use futures_util::{FutureExt, future::join_all, stream};
 #[cfg(unix)]
 use rustix::process::Signal;
@@ -38,7 +40,9 @@ fn control() -> Control {
 
 /// Starts a node that keeps its messages, and returns it with the address of its Tower Control.
 async fn start(builder: Builder, control: Control) -> (Node, SocketAddr) {
-    let builder = builder.history("/orders/*", History::default()).inbox(History::default());
+    let builder = builder
+        .history("/orders/*", History::default())
+        .mount(App::new().inbox(History::default()));
     let node = builder.route("/orders/{id}", publish).start().await.unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = listener.local_addr().unwrap();
@@ -150,7 +154,7 @@ async fn a_message_continues_the_trace_of_its_backend() {
 #[cfg(feature = "live")]
 #[tokio::test]
 async fn a_topic_that_lacks_the_slash_of_its_channel_is_reported() {
-    use exosphere::live::{App, Channel, anyone};
+    use exosphere::live::{Channel, anyone};
 
     let place = Place::new("publish-slash");
     let app = App::new().channel("/rooms/{id}", Channel::new(anyone));
@@ -167,7 +171,7 @@ async fn a_topic_that_lacks_the_slash_of_its_channel_is_reported() {
 async fn a_publish_to_a_path_that_nothing_serves_or_reads_is_reported() {
     use exosphere::{
         StartAt,
-        live::{App, Channel, anyone},
+        live::{Channel, anyone},
     };
 
     let place = Place::new("publish-unserved");
@@ -265,12 +269,11 @@ async fn a_client_gets_json_as_it_was_written_and_a_string_as_text() {
     client.send("here").await;
     assert_eq!(client.text().await, "here");
     let exact = r#"{"z": 1.10, "a": [123456789012345678901234567890, "\u00e9"]}"#;
-    let change = Message::change(7, "moved").unwrap();
     for (fields, text) in [
         (exact, exact),
         ("null", "null"),
         (r#""say \"\u00e9\"""#, "say \"\u{e9}\""),
-        (r#""moved", "version": 7"#, change.as_text().unwrap()),
+        (r#""moved", "version": 7"#, r#"{"version":7,"change":"moved"}"#),
         (r#"[1.0, 2], "version": 8"#, r#"{"version":8,"change":[1.0, 2]}"#),
     ] {
         call(addr, SHOP, format!(r#" {{"topic": "/orders/17", "message": {fields} }}"#), 200).await;

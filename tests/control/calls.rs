@@ -60,11 +60,8 @@ fn app() -> App {
 
 async fn two(place: &Place) -> [Tower; 2] {
     let limits = || support::limits(|limits| limits.session_kept = Duration::from_secs(1));
-    let start = || {
-        Tower::start(
-            place.node().limits(limits()).inbox(exosphere::History::default()).mount(app()),
-        )
-    };
+    let start =
+        || Tower::start(place.node().limits(limits()).mount(app().inbox(History::default())));
     let towers = [start().await, start().await];
     meet([&towers[0].node, &towers[1].node]).await;
     towers

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use crate::support::{Answer, Client, Place, TIMEOUT, request, sees, serve, spawn, until, within};
 use exosphere::{
-    Close, Control, Handler, Message, MessageId, Node, Outcome, Role, Session, SessionId,
+    Close, Control, Handler, Message, MessageId, Node, Role, Session, SessionId, proto::Outcome,
 };
 use serde_json::Value;
 use tokio::sync::mpsc;

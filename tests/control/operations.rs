@@ -346,9 +346,9 @@ async fn a_stored_message_reports_its_time_and_how_many_sessions_wait() {
         topic.publish("many").await.unwrap();
     }
     let waiting = async |limit: usize| {
-        let (limit, name) = (limit.try_into().unwrap(), TopicName::parse(ROOM).unwrap());
-        let page = towers[1].node.message_reports(&name, None, limit).await.unwrap();
-        page.items.into_iter().map(|it| it.waiting).collect::<Vec<_>>()
+        let page = towers[1].get(&room(&format!("/messages?limit={limit}"))).await;
+        let items = page["items"].as_array().unwrap().iter();
+        items.map(|message| message["waiting"].as_u64()).collect::<Vec<_>>()
     };
     assert!(waiting(900).await.iter().all(|waiting| waiting.is_some_and(|it| it > 0)));
     assert_eq!(waiting(1_000).await, vec![None; 1_000]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use exosphere::{Role, StartAt};
 use serde_json::json;
 
-use crate::support::{Client, Place, Tower, encoded, publish, until};
+use crate::support::{Client, Place, TIMEOUT, Tower, encoded, publish, until, within};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -35,8 +35,9 @@ async fn schedules_and_exclusive_readers_of_one_node_are_listed_by_another() {
     }
     until("it is cancelled everywhere", || !here.is_scheduled("clock")).await;
 
-    let readers = || b.node.subscription_reports(None, 9.try_into().unwrap()).items;
-    until("a node reads", || readers().iter().any(|it| it.node.is_some())).await;
+    let reading =
+        async { while b.get("/api/v1/subscriptions").await["items"][0]["node"].is_null() {} };
+    within(TIMEOUT, "a node reads", reading).await;
     let mail = &b.get("/api/v1/subscriptions").await["items"][0];
     let expected = json!(["/orders/*", "mail", a.node.id().to_string()]);
     assert_eq!(json!([mail["topics"], mail["name"], mail["node"]]), expected);

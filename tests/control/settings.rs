@@ -4,7 +4,9 @@ use std::{collections::BTreeSet, fs, net::UdpSocket, path::Path, time::Duration}
 
 use exosphere::{
     Builder, Discovery, Grant, History, Limits, Message, Node, Rate, Rates, Security, SigningKey,
-    StartError, Transport, Versioned, WebSocket, report::NodeReport, socketio::SocketIo,
+    StartError, Transport, Versioned, WebSocket,
+    live::{App, Channel, anyone},
+    socketio::SocketIo,
 };
 use serde_json::Value;
 
@@ -190,11 +192,6 @@ const SHOWN_AS: &[(&str, &str)] = &[
     ("license", "/license"),
     ("license_file", "/license"),
     ("limits", "/limits"),
-    ("max_connections", "/limits/connections"),
-    ("max_parked_polls", "/limits/parked_polls"),
-    ("max_posted_bytes", "/limits/posted_bytes"),
-    ("max_sessions", "/limits/sessions"),
-    ("max_topics", "/limits/topics"),
     ("on_log_filter", "/log_filter"),
     ("own_socket", "socket"),
     ("route", "/routes/0"),
@@ -225,9 +222,11 @@ fn builder_methods(path: &Path) -> Vec<String> {
 fn with_everything(place: &Place) -> Builder {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let own = socket.local_addr().unwrap();
+    let list = Channel::new(anyone).load(async || Ok(Versioned::new(1, "state")));
+    let list = list.version(Duration::from_secs(5), async || Ok(1));
     with(place.node(), "SECRET=$secret")
         .route("/chat/{room}", publish)
-        .mount(exosphere::live::App::new())
+        .mount(App::new().channel("/list", list).inbox(History::default()))
         .websocket("/raw", async |_: WebSocket, _: Message| Ok(()))
         .filter("sign", "*", signed("!"))
         .authenticate(async |_| Ok(None))
@@ -243,12 +242,9 @@ fn with_everything(place: &Place) -> Builder {
         .cookie_domain("chat.example")
         .public_url("https://a.chat.example")
         .socket_io(SocketIo::new())
-        .inbox(History::default())
         .history("/chat/*", History::default())
         .last_value("/prices/*")
         .share_presence("/chat/{room}", &["status"])
-        .state("/chat/{room}", async |_| Ok(Versioned::new(1, "state")))
-        .state_version("/chat/{room}", Duration::from_secs(5), async |_| Ok(1))
         .state_loads(4)
         .streams_kept_for(Duration::from_secs(60))
         .socket(socket)
@@ -296,7 +292,10 @@ async fn tower_control_shows_every_setting_of_the_builder() {
         let has = |name: &str| report["limits"][name] != Value::Null || names.contains(name);
         assert!(has(limit) || has(&format!("{limit}_ms")), "show the limit `{limit}`");
     }
-    assert_eq!(values(&tower.node, "subscribe"), ["/chat/{room}", "@me"]);
+    for of_app in ["inbox", "state", "state_version"] {
+        assert_ne!(values(&tower.node, of_app), values(&plain.node, of_app), "{of_app}");
+    }
+    assert_eq!(values(&tower.node, "subscribe"), ["/chat/{room}", "/list", "@me"]);
     assert!(values(&tower.node, "rate_limit")[0].starts_with("/chat/*: 10 messages in 1s, unlim"));
 }
 
@@ -313,10 +312,4 @@ async fn a_broker_is_shown_without_its_password() {
     assert_eq!(values(&node, "backplane"), [format!("redis://{broker}")]);
     assert_eq!(values(&node, "bridge"), [format!("redis://{broker} orders")]);
     assert!(!format!("{:?}", node.report()).contains("hush"));
-}
-
-#[test]
-fn the_report_of_an_older_node_has_no_settings() {
-    let report: NodeReport = serde_json::from_str(r#"{"cluster":"old","filters":[]}"#).unwrap();
-    assert!(report.settings.is_empty() && report.removed_filters.is_empty());
 }

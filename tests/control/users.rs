@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use exosphere::{
     Access, Builder, Close, CloseCode, History, Limits, Message, Principal, Refusal, Role, Session,
-    StartAt, StreamError, client::Client,
+    StartAt, StreamError, client::Client, live::App,
 };
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ pub(crate) fn site(place: &Place) -> Builder {
         .history("/board/{id}", History::default())
         .filter("exclaim", "/board/*", signed("!"))
         .filter("ask", "/other/*", signed("?"))
-        .inbox(History::default())
+        .mount(App::new().inbox(History::default()))
 }
 
 async fn two(place: &Place) -> [Tower; 2] {

@@ -444,21 +444,6 @@ async fn events_in_the_outbox_of_version_0_2_are_sent() {
     assert!(sql.query("SELECT id FROM buddies.outbox", &[]).await.unwrap().is_empty());
 }
 
-#[tokio::test]
-#[ignore = "full tier: other software"]
-async fn a_page_of_version_0_2_is_disconnected_with_a_reason() {
-    let place = Place::new("buddies-old-page");
-    let node = Chat::start_program(program("buddies"), &place, &["--http", "127.0.0.1:0"]).await;
-    let token = sign_in(node.http(), "ana").await;
-    let url = format!("ws://{}/buddies?token={token}", node.http());
-    let mut client = Client::builder([url]).await.unwrap();
-    let mut events = Vec::new();
-    while let Some(event) = support::within(WITHIN, "the client ends", client.next()).await {
-        events.push(event);
-    }
-    assert!(format!("{events:?}").contains("the chat has a new version"), "{events:?}");
-}
-
 /// Goal: without a database server, messages and sign-ins are still there after a crash.
 #[tokio::test]
 #[ignore = "full tier: other software"]

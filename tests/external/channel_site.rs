@@ -15,6 +15,8 @@ use std::{
 use axum::{Router, extract, routing::get};
 use exosphere::{
     Access, Close, CloseCode, History, Limits, Message, Node, Principal, Refusal, Session,
+    Versioned,
+    live::{App, Channel, signed_in},
 };
 use http::{Response, StatusCode, header::COOKIE, request::Parts};
 
@@ -64,13 +66,12 @@ async fn main() {
     let node = node
         .route("/live", publish)
         .route("/project/{id}", publish)
-        .state("/project/a", async |_| {
-            Ok(exosphere::Versioned::new(0, serde_json::json!([])).list("n"))
-        })
         .authorize("/project/{id}", guard);
     let history = History { messages: 5_000, ..History::default() };
+    let load = async || Ok(Versioned::new(0, serde_json::json!([])).list("n"));
+    let app = App::new().channel("/list/a", Channel::new(signed_in).load(load)).inbox(history);
     let node =
-        node.share_presence("/project/{id}", &[]).history("/project/{id}", history).inbox(history);
+        node.share_presence("/project/{id}", &[]).history("/project/{id}", history).mount(app);
     let mut node = node.browser_cookies(env::var_os("BROWSER_COOKIES").is_some());
     if let Ok(domain) = env::var("COOKIE_DOMAIN") {
         node = node.cookie_domain(domain);

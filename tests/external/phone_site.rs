@@ -6,7 +6,9 @@
 
 use std::time::Duration;
 
-use exosphere::{Close, History, Limits, Message, Node, Pace, Principal, Refusal, Session};
+use exosphere::{
+    Close, History, Limits, Message, Node, Pace, Principal, Refusal, Session, live::App,
+};
 use http::request::Parts;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -22,7 +24,7 @@ async fn main() {
         .secret_file(secret)
         .limits(limits)
         .authenticate(async |request: Parts| Ok(user_of(&request)))
-        .inbox(History { messages: 10_000, ..History::default() })
+        .mount(App::new().inbox(History { messages: 10_000, ..History::default() }))
         .route("/orders", order);
     let node = builder.start().await.unwrap();
     let mut terminate = signal(SignalKind::terminate()).unwrap();

@@ -193,6 +193,22 @@ pub(crate) fn spawn<T: Send + 'static>(
     tokio::spawn(task)
 }
 
+/// Gives a client's push its place in the order now, and lets a task wait for its result.
+pub(crate) fn begin<T: Send + 'static>(
+    push: impl Future<Output = T> + Send + 'static,
+) -> impl Future<Output = T> {
+    // Out of its budget, tokio would let a later push take the place.
+    let mut push = Box::pin(tokio::task::unconstrained(push));
+    let early = futures_util::FutureExt::now_or_never(&mut push);
+    let task = spawn(async move {
+        match early {
+            Some(result) => result,
+            None => push.await,
+        }
+    });
+    async { task.await.unwrap() }
+}
+
 /// Returns the time, for measurements.
 #[expect(clippy::disallowed_methods, reason = "a test is not a node")]
 pub(crate) fn now() -> std::time::Instant {

@@ -26,7 +26,11 @@ const TOKENS: [(Role, &str); 3] = [
 impl Tower {
     /// Starts a node.
     pub(crate) async fn start(builder: Builder) -> Self {
-        let node = builder.start().await.unwrap();
+        Self::of(builder.start().await.unwrap())
+    }
+
+    /// Serves a node that runs already.
+    pub(crate) fn of(node: Node) -> Self {
         let listener = std::net::TcpListener::bind(super::reserved_addr()).unwrap();
         let control = listener.local_addr().unwrap();
         let tokens = TOKENS.into_iter();

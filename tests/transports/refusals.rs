@@ -12,7 +12,7 @@ use axum::{
 use exosphere::client::{Client, PushError};
 
 use super::socketio::run;
-use crate::support::{Place, TIMEOUT, publish, spawn, within};
+use crate::support::{Place, TIMEOUT, begin, publish, spawn, within};
 
 /// Acts as a proxy without WebSockets, and with a limit of 16 kB for bodies.
 async fn proxy(request: Request, next: Next) -> Response {
@@ -49,7 +49,7 @@ async fn the_rust_client_splits_a_post_that_is_too_long_for_a_proxy() {
         Client::builder([format!("ws://{}/chat", start(&place).await)]).connect().await.unwrap();
     let mut pushed = Vec::new();
     for bytes in [10_000, 10_000, 20_000, 10_000] {
-        pushed.push(client.begin_push("x".repeat(bytes)).await.unwrap());
+        pushed.push(begin(client.push("x".repeat(bytes))));
     }
     for (number, pushed) in pushed.into_iter().enumerate() {
         let acknowledged = within(TIMEOUT, "the push is settled", pushed).await;

@@ -14,7 +14,7 @@ use exosphere::{Close, Handler, Message, Node, NodeId, Session, client::Client};
 use tokio::process::Child;
 
 use crate::{
-    support::{self, Place, TIMEOUT, meet, serve, until, within},
+    support::{self, Place, TIMEOUT, begin, meet, serve, until, within},
     transports::proxies::{self, Kind},
 };
 
@@ -70,7 +70,7 @@ async fn each_push_of_the_rust_client_runs_once_behind_round_robin() {
         let mut client = builder.connect().await.unwrap();
         for first in (0..PUSHES).step_by(50) {
             for push in first..first + 50 {
-                drop(client.begin_push(push.to_string()).await.unwrap());
+                drop(begin(client.push(push.to_string())));
             }
             let last = Message::from((first + 49).to_string());
             let is_last = |event| matches!(event, exosphere::client::Event::Message(got) if got.message == last);

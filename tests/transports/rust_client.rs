@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use crate::support::{Place, TIMEOUT, meet, reserved_addr, serve, spawn, until, within};
+use crate::support::{Place, TIMEOUT, begin, meet, reserved_addr, serve, spawn, until, within};
 use bytes::Bytes;
 use exosphere::{
     Close, CloseCode, Message, Node, Session, TlsFiles, Transport,
@@ -110,7 +110,7 @@ async fn a_push_is_stored_handled_and_received_by_all() {
     assert_ne!(one.session(), two.session());
     let mut pushed = Vec::new();
     for number in 0..200 {
-        pushed.push(one.begin_push(number.to_string()).await.unwrap());
+        pushed.push(begin(one.push(number.to_string())));
     }
     for push in pushed {
         assert_eq!(within(TIMEOUT, "an acknowledgement", push).await.unwrap().nodes, 1);
@@ -121,18 +121,18 @@ async fn a_push_is_stored_handled_and_received_by_all() {
     }
     let long = one.push("x".repeat(2 << 20)).await;
     assert!(matches!(long, Err(PushError::TooLarge { .. })), "{long:?}");
-    let pusher = one.pusher();
+    let late = one.push("late");
     one.close().await;
-    assert_eq!(pusher.push("late").await, Err(PushError::Ended));
+    assert_eq!(late.await, Err(PushError::Ended));
 }
 
 /// Pushes messages and receives them, each once and in order, while the client's node ends.
 async fn push_while_a_node_ends(client: &mut Client, first: &Node, second: &Node) {
     let session = client.session();
-    let pusher = client.pusher();
+    let pushes: Vec<_> = (0..500).map(|number| client.push(number.to_string())).collect();
     let pushing = spawn(async move {
-        for number in 0..500 {
-            pusher.push(number.to_string()).await.unwrap();
+        for push in pushes {
+            push.await.unwrap();
         }
     });
     for number in 0..500 {
@@ -219,10 +219,10 @@ async fn polls_and_posts_survive_changing_nodes_and_lost_responses() {
     meet([&first, &second]).await;
     let balanced = proxy(vec![serve(&first), serve(&second)], Upgrades::Refused, 17).await;
     let mut client = Client::builder([balanced]).connect().await.unwrap();
-    let pusher = client.pusher();
+    let pushes: Vec<_> = (0..50).map(|number| client.push(number.to_string())).collect();
     let pushing = spawn(async move {
-        for number in 0..50 {
-            pusher.push(number.to_string()).await.unwrap();
+        for push in pushes {
+            push.await.unwrap();
         }
     });
     for number in 0..50 {
@@ -339,7 +339,7 @@ async fn a_reconnecting_client_sends_its_position_and_its_unacknowledged_pushes(
     let mut client = within(TIMEOUT, "the client connects", connecting).await.unwrap().unwrap();
     let mut pushed = Vec::new();
     for text in ["a", "b"] {
-        pushed.push(client.begin_push(text).await.unwrap());
+        pushed.push(begin(client.push(text)));
     }
     let keys = [node.hear().await["id"].clone(), node.hear().await["id"].clone()];
     node.say(json!({"ack": keys[0], "level": "replicated", "nodes": 2})).await;

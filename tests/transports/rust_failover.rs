@@ -13,7 +13,7 @@ use exosphere::client::{Client, Event};
 use http::{Response, request::Parts};
 use tokio::net::TcpListener;
 
-use crate::support::{Place, Relay, Stream, TIMEOUT, meet, publish, serve, within};
+use crate::support::{Place, Relay, Stream, TIMEOUT, begin, meet, publish, serve, within};
 
 fn url(port: u16) -> String {
     format!("ws://127.0.0.1:{port}/chat")
@@ -64,7 +64,7 @@ async fn a_client_does_not_join_another_cluster_at_a_learned_address() {
     nodes[0].shutdown().await;
     let event = within(TIMEOUT, "the client notices", client.next()).await;
     assert!(matches!(event, Some(Event::Interrupted { .. })), "{event:?}");
-    let pushed = client.begin_push("for my own cluster").await.unwrap();
+    let pushed = begin(client.push("for my own cluster"));
     client.connected().await.unwrap_err();
     learned.switch(serve(&nodes[1]).port());
     within(TIMEOUT, "the push is stored", pushed).await.unwrap();

@@ -407,8 +407,9 @@ async fn a_pong_confirms_an_event_and_explain_reports_it() {
     let socket = node.namespace("/").unwrap().fetch_sockets().unwrap().remove(0);
     let id = socket.emit("news", 7).await.unwrap().id();
     assert_eq!(client.text().await, r#"42["news",7]"#);
-    let is_confirmed =
-        || node.explain(id, socket.session().id()).outcome == exosphere::Outcome::Acknowledged;
+    let is_confirmed = || {
+        node.explain(id, socket.session().id()).outcome == exosphere::proto::Outcome::Acknowledged
+    };
     tokio::select! {
     () = until("the event is confirmed", is_confirmed) => {}
     text = client.text() => panic!("unexpected {text}"), // Reading answers pings.

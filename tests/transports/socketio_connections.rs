@@ -3,7 +3,8 @@
 use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use exosphere::{
-    CloseReason, Detachment, HandlerError, Limits, Node, Outcome, Pace,
+    CloseReason, Detachment, HandlerError, Limits, Node, Pace,
+    proto::Outcome,
     socketio::{Connected, Event, Namespace, Socket, SocketIo},
 };
 #[cfg(unix)]

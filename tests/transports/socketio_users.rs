@@ -10,6 +10,7 @@ use exosphere::{
     Access, Close, CloseCode, HandlerError, History, Node, Pace, Principal, Refusal,
     bytes::Bytes,
     http::{Response, header, request::Parts},
+    live::App,
     socketio::{self, Connected, Event, Namespace, Socket, SocketIo, Visitor},
 };
 use serde_json::{Value, json};
@@ -109,7 +110,7 @@ impl Shop {
         let builder = self.place.node().socket_io(io.ns("/", root).ns("/staff", Namespace::new()));
         let builder = builder.authenticate(authenticate).authorize("/staff", only_staff);
         let inbox = History { messages: 100, ..History::default() };
-        let node = builder.inbox(inbox).start().await.unwrap();
+        let node = builder.mount(App::new().inbox(inbox)).start().await.unwrap();
         self.addresses.push(serve(&node));
         self.nodes.push(node);
     }

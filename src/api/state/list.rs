@@ -23,7 +23,7 @@ pub(super) fn window(json: &str, cursor: &str, wanted: Rows) -> Result<String, S
         // After a query that has a limit and other bounds, the window would lack rows.
         if !(wanted.first..=wanted.last).contains(&at) {
             return Err(format!(
-                "the row {at} was not asked for: load only those of the argument `Rows`, or of `Access::rows`"
+                "the row {at} was not asked for: load only those of the argument `Rows`"
             ));
         }
         rows.push((at, row.get()));
@@ -83,7 +83,6 @@ mod tests {
             ("{}", "array"),
             (r#"[{"n":"1"}]"#, "integer"),
             (r#"[{"n":1},{"n":1}]"#, "unique"),
-            (r#"[{"n":8}]"#, "`Access::rows`"),
             (r#"[{"n":8}]"#, "`Rows`"),
         ] {
             assert!(cut(rows, ",7,5").unwrap_err().contains(why), "{rows}");

@@ -33,10 +33,10 @@ pub(super) struct StreamEntry {
     pub(super) run: u64,
     #[serde(flatten)]
     pub(super) step: EntryKind,
-    /// The parts that are JSON, by their places in the step. It has an empty text for each, which older nodes show.
+    /// The parts that are JSON, by their places in the step. The step has an empty text for each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) json: Vec<(usize, Value)>,
-    /// Set in a start if the writer publishes the end when it is stopped or replaced. Up to `784da0be`, none did.
+    /// Set in a start if the writer publishes the end when it is stopped or replaced. Stores of 0.1.0 lack this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) ends_itself: bool,
 }

@@ -193,8 +193,8 @@ impl TextStream {
     /// Stops the latest run (one writing) of the text stream if `is_meant` accepts it. Returns whether this call has
     /// stopped a running stream.
     ///
-    /// Asks the writer to stop, and waits for the end. A writer of an earlier version does not publish the end itself
-    /// (`ends_itself`), so this call publishes it.
+    /// Asks the writer to stop, and waits for the end. If the run's start is no longer kept, no reader could wait for
+    /// that end, so this call publishes it.
     async fn try_stop_if(
         &self,
         is_meant: impl Fn(&StreamRun) -> bool,
@@ -202,20 +202,16 @@ impl TextStream {
         let Some(run) = self.find(is_meant).await.filter(|run| !run.has_ended()) else {
             return Ok(false);
         };
-        if !run.ends_itself {
-            let is_running = self.has_writer(&run).await;
-            if is_running {
-                StreamEntry::new(run.number, EntryKind::End(StreamEnd::Stopped))
-                    .publish(&self.topic)?;
-            }
-            return Ok(is_running);
-        }
+        let Some(writer) = run.writer else {
+            StreamEntry::new(run.number, EntryKind::End(StreamEnd::Stopped))
+                .publish(&self.topic)?;
+            return Ok(true);
+        };
         StreamEntry::new(run.number, EntryKind::Notice(WriterNotice::Stop)).publish(&self.topic)?;
-        let writer = run.writer;
         Ok(match tokio::time::timeout(ANSWER_TIMEOUT, self.end_of(run)).await.ok().flatten() {
             Some(end) => end == StreamEvent::End(StreamEnd::Stopped),
             // A writer that is only slow will still stop. One whose node has died meanwhile has failed.
-            None => writer.is_none_or(|node| self.cluster.members().current().get(node).is_some()),
+            None => self.cluster.members().current().get(writer).is_some(),
         })
     }
 }

@@ -34,7 +34,7 @@ impl Channels {
     }
 
     /// Repairs the subscriptions after the session has resumed at another node. `subscribed` lists the channels that
-    /// the new node knows, and is `None` if that node's version does not report them.
+    /// the new node knows.
     ///
     /// `was_lost` is true if the previous connection broke. Only then, or once `REPLICATED_WITHIN` has passed, does the
     /// client rely on that list, and repeat a subscription request that only the previous node may have had.

@@ -25,8 +25,6 @@ const WARN_AFTER: Duration = Duration::from_secs(60);
 /// Decides which confirmation of the latest mark is due.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Confirmer {
-    /// False if the node is of an earlier version, which knows only whole confirmations.
-    is_supported: bool,
     latest: LastMark,
     waits_until: Option<Instant>,
     /// The last confirmation of the latest mark.
@@ -67,8 +65,7 @@ struct Behind {
 
 impl Confirmer {
     /// Begins a connection or a series of polls, whose marks count from one.
-    pub(in crate::client) fn handle_hello(&mut self, is_supported: bool) {
-        self.is_supported = is_supported;
+    pub(in crate::client) fn handle_hello(&mut self) {
         self.latest = LastMark { connection: self.latest.connection + 1, number: 0 };
         self.waits_until = None;
     }
@@ -76,7 +73,7 @@ impl Confirmer {
     /// Handles a new mark, or one that the node repeats because a confirmation may be lost.
     pub(in crate::client) fn handle_mark(&mut self, number: u64, now: Instant) {
         self.latest.number = number;
-        self.waits_until = self.is_supported.then(|| now + MARK_WAIT);
+        self.waits_until = Some(now + MARK_WAIT);
         self.sent = None;
     }
 
@@ -127,10 +124,6 @@ impl Confirmer {
 
     pub(in crate::client) const fn poll_timeout(&self) -> Option<Instant> {
         self.waits_until
-    }
-
-    pub(super) const fn is_supported(&self) -> bool {
-        self.is_supported
     }
 
     pub(super) const fn latest(&self) -> LastMark {
@@ -201,7 +194,7 @@ mod tests {
         let reading = r#"{"confirm":0,"mark":1,"except":["/a"],"reading":{"/a":0}}"#;
         let paused = r#"{"confirm":0,"mark":1,"except":["/a"]}"#;
         let mut confirmer = Confirmer::default();
-        confirmer.handle_hello(true);
+        confirmer.handle_hello();
         confirmer.handle_mark(1, now);
         assert_eq!(poll(&mut confirmer, Fill::Low), None);
         confirmer.handle_timeout(now + MARK_WAIT);

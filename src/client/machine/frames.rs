@@ -88,19 +88,6 @@ impl ClientMachine {
         }
     }
 
-    /// Only the versions in which channels are apart tell their time.
-    fn record_node_time(&mut self, time: Option<u64>, now: Instant) {
-        self.node_clock = time.map(|time| NodeClock::new(time, now));
-        self.channels.handle_node_version(time.is_some());
-    }
-
-    fn record_node_version(&mut self, has_answers: bool) {
-        self.is_node_version_old = !has_answers;
-        if self.is_node_version_old {
-            self.questions.handle_old_node();
-        }
-    }
-
     /// Passes a decoded frame of the node to the part of the client that handles its kind.
     pub(super) fn handle_frame(&mut self, frame: FromNode, now: Instant) {
         match frame {
@@ -110,8 +97,6 @@ impl ClientMachine {
                 resumed,
                 expires,
                 time,
-                answers,
-                channels,
                 user,
                 cluster,
                 series,
@@ -126,16 +111,14 @@ impl ClientMachine {
                 }
                 self.nodes.handle_hello(cluster.as_ref(), &mut self.dice, now);
                 self.extend_timeouts_for_handshake(series.is_some());
-                self.node_lacks_channels = !channels;
-                self.record_node_time(time, now);
+                self.node_clock = time.map(|time| NodeClock::new(time, now));
                 self.handle_hello(session, node, resumed, subscribed.as_ref(), now);
                 if mem::take(&mut self.is_session_discarded) || previous_users_writes.is_some() {
                     self.inbox.clear();
                     self.inbox.handle_event(Event::UserChanged { session, node });
                 }
                 self.record_recheck(recheck, node);
-                self.inbox.confirmer.handle_hello(time.is_some());
-                self.record_node_version(answers);
+                self.inbox.confirmer.handle_hello();
                 self.renewal.handle_accepted(expires, &mut self.dice, now);
             }
             FromNode::Message { id, topic, cause, message, ask: Some(ask), .. }

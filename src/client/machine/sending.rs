@@ -6,19 +6,17 @@ use std::time::{Duration, Instant};
 
 use super::{ClientMachine, Phase, Transmit};
 use crate::{
-    client::{errors::SubscribeError, nodes::ConnectTimeout, outbox::PushSerial},
+    client::{nodes::ConnectTimeout, outbox::PushSerial},
     id::PushKey,
     message::Message,
-    message::{Refusal, refusal::code},
     proto::wire::{
         channels::{Envelope, Request},
-        postman::{FromClient, FromNode},
+        postman::FromClient,
     },
 };
 
 impl ClientMachine {
-    /// Returns the next ping or frame to send, or `None` if there is nothing or no connection. If the node's version
-    /// has no channels, a push to a channel is refused locally instead of being sent.
+    /// Returns the next ping or frame to send, or `None` if there is nothing or no connection.
     pub(in crate::client) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
         let Phase::Live { liveness, .. } = &mut self.phase else { return None };
         if liveness.take_due_ping() {
@@ -26,42 +24,26 @@ impl ClientMachine {
         }
         self.sync_channels(now);
         self.questions.sync_withdrawals();
-        if let Some(topic) = self.inbox.differing_topic.take().filter(|_| !self.node_lacks_channels)
-        {
+        if let Some(topic) = self.inbox.differing_topic.take() {
             self.questions.report_other_data(&topic);
         }
-        loop {
-            match self.poll_frame(now)? {
-                // The handler of an earlier version would take it for a message to the client's own path.
-                FromClient::Push { key, message, .. }
-                    if self.node_lacks_channels && Envelope::is_one(&message) =>
-                {
-                    let why = Refusal::own(code::REFUSED, SubscribeError::OldNode.to_string());
-                    self.handle_frame(FromNode::Refused { key, why }, now);
-                }
-                frame => {
-                    if let FromClient::Push { message, .. } = &frame
-                        && let Phase::Live { liveness, .. } = &mut self.phase
-                    {
-                        liveness.handle_pushed(message.len(), now);
-                    }
-                    return Some(Transmit::Frame(frame));
-                }
-            }
+        let frame = self.poll_frame(now)?;
+        if let FromClient::Push { message, .. } = &frame
+            && let Phase::Live { liveness, .. } = &mut self.phase
+        {
+            liveness.handle_pushed(message.len(), now);
         }
+        Some(Transmit::Frame(frame))
     }
 
     /// Queues an empty subscription request in place of a ping. Its answer arrives with a poll, which shows that polls
-    /// work. Returns false if the node's version has no channels.
-    pub(in crate::client) fn try_queue_poll_test(&mut self) -> bool {
+    /// work.
+    pub(in crate::client) fn queue_poll_test(&mut self) {
         if let Some(earlier) = self.poll_test_key.take() {
             self.questions.forget(&earlier);
         }
-        if !self.node_lacks_channels {
-            self.poll_test_key =
-                Some(self.questions.ask(Envelope::Request(Request::default()).encode()));
-        }
-        self.poll_test_key.is_some()
+        let request = Envelope::Request(Request::default());
+        self.poll_test_key = Some(self.questions.ask(request.encode()));
     }
 
     /// Returns how much longer than usual a poll may take. The machine itself limits the first one.
@@ -74,19 +56,17 @@ impl ClientMachine {
     }
 
     /// Handles the response to a post. The poll may hang on another node meanwhile. So the response is a sign of life
-    /// only after a slow upload, or if polls cannot be tested.
+    /// only after a slow upload.
     pub(in crate::client) fn handle_post_answered(&mut self, was_slow_upload: bool, now: Instant) {
         self.extra_timeout.handle_posted(was_slow_upload, now);
-        if was_slow_upload || self.node_lacks_channels {
+        if was_slow_upload {
             self.handle_sign_of_life(now);
         }
     }
 
-    /// Queues a request for the changed subscriptions, or fails them if the node's version has no channels.
+    /// Queues a request for the changed subscriptions.
     pub(in crate::client) fn sync_channels(&mut self, now: Instant) {
-        if self.node_lacks_channels {
-            self.channels.handle_old_node();
-        } else if self.session.is_some() {
+        if self.session.is_some() {
             self.channels.sync(&mut self.questions, &self.inbox.seen, now);
         }
     }
@@ -147,7 +127,7 @@ impl ClientMachine {
     fn poll_apart(&mut self, now: Instant) -> Option<FromClient> {
         let may_send = |channel: &str, after: PushSerial| {
             let mut earlier = self.outbox.unsent().take_while(|(serial, _)| *serial <= after);
-            (self.node_lacks_channels || !self.channels.is_joining(channel))
+            !self.channels.is_joining(channel)
                 && !earlier.any(|(_, push)| Envelope::topic_of(push) == Some(channel))
         };
         let node_time = |deadline: Instant| {
@@ -163,17 +143,14 @@ impl ClientMachine {
     /// that this push causes. So the whole common order waits, unless that channel's guard keeps failing.
     fn is_waiting_for_channel(&self) -> bool {
         let mut pushes = self.outbox.messages().chain(self.questions.common_messages());
-        !self.node_lacks_channels
-            && self.channels.is_any_rejoining()
+        self.channels.is_any_rejoining()
             && pushes.any(|message| {
                 Envelope::topic_of(message).is_some_and(|topic| self.channels.is_rejoining(topic))
             })
     }
 
-    /// Returns the next fleeting message to send. Drops those for channels if the node's version has none.
+    /// Returns the next fleeting message to send.
     fn poll_fleeting(&mut self, is_common_held: bool) -> Option<FromClient> {
-        self.unsent_fleeting
-            .retain(|(_, message)| !self.node_lacks_channels || !Envelope::is_one(message));
         let is_held = |message: &Message| match self.apart_channel_of(message) {
             Some(channel) => self.channels.is_joining(channel),
             None => is_common_held,
@@ -181,7 +158,6 @@ impl ClientMachine {
         let at = self.unsent_fleeting.iter().position(|(_, message)| !is_held(message))?;
         let (_, message) = self.unsent_fleeting.remove(at)?;
         self.fleeting_sent += 1;
-        // The key must be unique within the session: nodes of earlier versions take the message for a push.
         let key = PushKey::Named(format!("fleeting {}", self.fleeting_sent).into());
         Some(FromClient::Fleeting { key, message })
     }

@@ -90,7 +90,6 @@ impl ProbeResult {
                 let ProbeAnswer { busy, .. } = serde_json::from_str(&answer.body).ok()?;
                 if busy { NodeLoad::Busy } else { NodeLoad::Idle }
             }
-            StatusCode::NOT_IMPLEMENTED => NodeLoad::Unknown, // A node of an earlier version.
             // A proxy wants the credentials that an attempt has.
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if !answer.is_from_node => {
                 NodeLoad::Unknown

@@ -26,8 +26,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// How many changes wait for a missing one. Beyond that, a load brings them.
 const MAX_AHEAD: usize = 10_000;
 
-/// Applies a change. The last argument says whether it is pending.
-pub(super) type Apply<S, C> = Box<dyn Fn(&mut S, &C, bool) + Send>;
+/// Applies a change.
+pub(super) type Apply<S, C> = Box<dyn Fn(&mut S, &C) + Send>;
 
 pub(super) struct Follower<S, C> {
     pub(super) version: u64,
@@ -309,7 +309,7 @@ impl<S: Clone, C> Follower<S, C> {
     pub(super) fn shown(&self) -> S {
         let mut state = self.confirmed.clone();
         for own in self.own_changes.values() {
-            (self.apply)(&mut state, &own.change, true);
+            (self.apply)(&mut state, &own.change);
         }
         state
     }
@@ -459,9 +459,7 @@ impl<S: Clone, C> Follower<S, C> {
             if version > self.version {
                 let start = self.window.start;
                 let rows_before = self.window.count(&self.confirmed);
-                let is_pending = false;
-                let apply =
-                    AssertUnwindSafe(|| (self.apply)(&mut self.confirmed, &change, is_pending));
+                let apply = AssertUnwindSafe(|| (self.apply)(&mut self.confirmed, &change));
                 if catch_unwind(apply).is_err() {
                     return self.reset(); // A load brings the state with this change.
                 }
@@ -483,7 +481,7 @@ mod tests {
     use crate::base::clock;
 
     fn text() -> (Follower<String, char>, Instant) {
-        let append: Apply<String, char> = Box::new(|text, letter, _| text.push(*letter));
+        let append: Apply<String, char> = Box::new(|text, letter| text.push(*letter));
         (Follower::new(0, String::new(), Window::whole(), append, ANSWER_WITHIN), clock::now())
     }
 
@@ -569,7 +567,7 @@ mod tests {
 
     #[test]
     fn a_window_that_deletions_have_emptied_fills_again() {
-        let delete: Apply<Vec<i64>, i64> = Box::new(|rows, gone, _| rows.retain(|row| row != gone));
+        let delete: Apply<Vec<i64>, i64> = Box::new(|rows, gone| rows.retain(|row| row != gone));
         let mut window = Window::of_list(4, |row: &i64| *row);
         window.start = Some(7);
         let mut list = Follower::new(0, vec![7, 8, 9, 10], window, delete, ANSWER_WITHIN);

@@ -1,4 +1,4 @@
-//! Shared states whose changes have names, as those of an `App` do.
+//! [`LiveState`]: the application's handle of a shared state, whose changes have names.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{Reducers, SharedState, follow, window::Window};
+use super::{Inner, Reducers, SharedState, follow, window::Window};
 use crate::{
     base::{OnDrop, clock},
     client::{
@@ -22,6 +22,7 @@ use crate::{
         subscribing::{Channel, Listener, Presence, ignored_answer},
     },
     message::{Message, Refusal, event::Event},
+    proto::wire::rows::WINDOW_ROWS,
 };
 
 /// How long a committed change waits for the copy to show it. The copy may be unable to load.
@@ -100,7 +101,8 @@ impl<S> Follow<S> {
 
 impl<R: 'static> Follow<Vec<R>> {
     /// Follows only the newest `rows` of a long list. The window grows with new rows and with
-    /// [`older`](LiveState::older), up to 5,000 rows.
+    /// [`older`](LiveState::older), up to 5,000 rows. Beyond that, the oldest ones leave it. If deletions leave only half
+    /// of `rows`, the client loads older ones.
     ///
     /// `cursor` returns the field that the server has named in `Versioned::list`. The reducers must keep the rows in
     /// that order.
@@ -126,13 +128,12 @@ impl<S: Clone + DeserializeOwned + Send + 'static> IntoFuture for Follow<S> {
         };
         // A third element is the event that replaces this one.
         let read = move |change: &Value| read_form(&change[2]).or_else(|| read_form(change));
-        let apply = move |state: &mut S, change: &NamedChange, _| {
+        let apply = move |state: &mut S, change: &NamedChange| {
             if let Some(reducer) = reducers.get(change.name) {
                 (reducer.apply)(state, &change.data);
             }
         };
-        let reducers =
-            Reducers { read: Box::new(read), apply: Box::new(apply), reports_error_codes: true };
+        let reducers = Reducers { read: Box::new(read), apply: Box::new(apply) };
         Box::pin(async {
             let copy = follow(shared, topic, window, reducers).await?;
             Ok(LiveState { channel: copy.inner.channel.clone(), copy })
@@ -179,7 +180,9 @@ impl<S: Clone> LiveState<S> {
     ///
     /// Dropping the future has no effect.
     pub async fn changed(&mut self) -> Result<(), SubscribeError> {
-        self.copy.changed().await
+        let changed = self.copy.status.changed().await;
+        self.copy.status.borrow_and_update().clone()?;
+        changed.or(Err(SubscribeError::Ended))
     }
 
     /// Returns the state with this client's changes that are not confirmed yet.
@@ -188,17 +191,29 @@ impl<S: Clone> LiveState<S> {
     ///
     /// As for [`changed`](Self::changed).
     pub fn current(&self) -> Result<S, SubscribeError> {
-        self.copy.current()
+        self.copy.status.borrow().clone()?;
+        if self.copy.inner.is_of_another_user() {
+            return Err(SubscribeError::Ended);
+        }
+        Ok(self.copy.inner.follower.lock().shown())
     }
 
-    /// Returns the same without an error. Once the user has lost access, it is [empty](SharedState::state).
+    /// Returns the same as [`current`](Self::current), without an error.
+    ///
+    /// Once the user has lost the channel or given way to another, the state is empty: what `S` makes of `null`, `[]`,
+    /// `{}`, `""` or `0`. A type that takes none of these keeps its last value, so prefer `current`.
     pub fn state(&self) -> S {
-        self.copy.state()
+        self.cleared().unwrap_or_else(|| self.copy.inner.follower.lock().shown())
     }
 
-    /// Returns the latest version, and the state that the database had then.
+    /// Returns the latest version, and the state that the database had then. It is emptied as [`state`](Self::state)
+    /// is.
     pub fn confirmed(&self) -> (u64, S) {
-        self.copy.confirmed()
+        if let Some(empty) = self.cleared() {
+            return (0, empty);
+        }
+        let follower = self.copy.inner.follower.lock();
+        (follower.version, follower.confirmed.clone())
     }
 
     /// Returns why the client keeps failing to load the state again. Meanwhile the copy may be stale, and the client
@@ -252,6 +267,19 @@ impl<S: Clone> LiveState<S> {
         let left = within.saturating_sub(clock::now() - began);
         self.wait_until_shown(number, left.min(SHOWN_WITHIN)).await;
         Ok(committed)
+    }
+
+    /// Returns an empty state if the user has lost access or has changed, and if `S` has an empty value.
+    fn cleared(&self) -> Option<S> {
+        let is_refused = matches!(
+            *self.copy.status.borrow(),
+            Err(SubscribeError::Refused { .. } | SubscribeError::Denied(_))
+        );
+        if is_refused || self.copy.inner.is_of_another_user() {
+            (self.copy.inner.empty)()
+        } else {
+            None
+        }
     }
 
     /// Sends a change, and returns the answer and the change's number.
@@ -374,12 +402,6 @@ impl<S> LiveState<S> {
         self.channel.call_ephemeral(name, data)
     }
 
-    /// The former name of [`call_ephemeral`](Self::call_ephemeral).
-    #[deprecated(since = "0.2.2", note = "use `call_ephemeral`")]
-    pub fn call_fleeting(&self, name: &str, data: impl Serialize) -> Result<(), CallError> {
-        self.call_ephemeral(name, data)
-    }
-
     /// Does the same as [`Channel::on`]. The listener ends with this state. It may hear a
     /// change before the state shows it, and it misses the changes that only a load has brought.
     pub fn on<T: DeserializeOwned>(&self, event: Event<T>) -> Listener<T> {
@@ -407,17 +429,41 @@ impl<R: Clone> LiveState<Vec<R>> {
     ///
     /// The rows still come if the future is dropped.
     pub async fn older(&self, rows: usize) -> Result<(), SubscribeError> {
-        self.copy.older(rows).await
+        let Inner { follower, wake_task, page_error, .. } = &*self.copy.inner;
+        let mut status = self.copy.status.clone();
+        *page_error.lock() = None;
+        {
+            let mut follower = follower.lock();
+            let room = follower.window.room(&follower.confirmed);
+            if room == 0 && follower.window.start.is_some() {
+                let reason = format!(
+                    "the window has its {WINDOW_ROWS} rows, or was not set with `Follow::window`"
+                );
+                return Err(SubscribeError::Refused { reason });
+            }
+            follower.older_rows_wanted = follower.older_rows_wanted.max(rows).min(room);
+        }
+        wake_task.notify_one();
+        while follower.lock().older_rows_wanted > 0 {
+            let changed = status.changed().await;
+            status.borrow().clone()?;
+            changed.or(Err(SubscribeError::Ended))?;
+        }
+        page_error.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Keeps only so many of the newest rows of the window, and at least one.
     pub fn shrink(&self, rows: usize) {
-        self.copy.shrink(rows);
+        self.copy.inner.follower.lock().shrink(rows);
+        self.copy.inner.wake_task.notify_one();
     }
 
-    /// Returns whether [`older`](Self::older) may find more rows.
+    /// Returns whether [`older`](Self::older) may find more rows. That is false once the window has its 5,000 rows, and
+    /// once the state has ended.
     pub fn has_older(&self) -> bool {
-        self.copy.has_older()
+        let is_followed = self.copy.status.borrow().is_ok();
+        let follower = self.copy.inner.follower.lock();
+        is_followed && follower.window.room(&follower.confirmed) > 0
     }
 }
 

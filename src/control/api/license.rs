@@ -32,7 +32,7 @@ pub(super) fn routes() -> OpenApiRouter<SharedState> {
 /// Returns the licence in force.
 #[utoipa::path(get, path = "/api/v1/license", tag = "cluster", responses((status = 200, body = Option<LicenseReport>)))]
 async fn license(State(node): State<Node>) -> Json<Option<LicenseReport>> {
-    Json(node.report().license)
+    Json(node.own_report().license)
 }
 
 /// Returns the licence with its state, the next licence, and the use of the seats.

@@ -241,7 +241,7 @@ async fn handlers(
 
 /// Returns the full report of the selected node.
 async fn report(node: &Node, of: &NodeQuery) -> Result<NodeReport, Problem> {
-    let Some(id) = &of.node else { return Ok(node.report()) };
+    let Some(id) = &of.node else { return Ok(node.own_report()) };
     Ok(node.report_of(member(node, id)?).await?)
 }
 
@@ -295,7 +295,7 @@ struct Outcome {
     ok: bool,
     /// The error, if it failed.
     error: Option<String>,
-    /// Only for a reload: the files that the node has read. A node of an earlier version lists none.
+    /// Only for a reload: the files that the node has read.
     #[serde(skip_serializing_if = "Option::is_none")]
     files: Option<Vec<FileReport>>,
 }

@@ -45,8 +45,9 @@ impl Access {
         self.params.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
-    /// Returns which rows the load of a [list](crate::Versioned::list) must return. It means nothing in a guard.
-    pub fn rows(&self) -> Rows {
+    /// Returns which rows the load of a [list](crate::Versioned::list) must return.
+    #[cfg(feature = "live")]
+    pub(crate) fn rows(&self) -> Rows {
         self.rows
     }
 

@@ -86,7 +86,7 @@ impl Builder {
     /// may work, so a job still needs its epoch.
     ///
     /// Only one side goes on if the minimum is more than half of all nodes, including standbys and the extra nodes of a
-    /// deploy. So it takes three nodes to survive a death. A node of version 0.2.1 or earlier ignores this.
+    /// deploy. So it takes three nodes to survive a death.
     #[doc(alias = "split_brain")]
     pub fn keep_min_nodes(mut self, is_kept: bool) -> Self {
         self.mesh.keeps_min_nodes = is_kept;

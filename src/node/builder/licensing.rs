@@ -63,15 +63,4 @@ impl Builder {
         self.mesh.licensing.if_full = if waits { IfFull::Wait } else { IfFull::Fail };
         self
     }
-
-    /// Lets the node wait for a seat, but [`start`](Self::start) returns only once it has one. Until then the program
-    /// answers no probes. A node that is configured [`from_env`](Self::from_env) acts as with
-    /// [`wait_for_seat`](Self::wait_for_seat) instead, because its supervisor would take it for dead.
-    #[deprecated(
-        note = "use `wait_for_seat`, with which a waiting node answers probes and obeys signals"
-    )]
-    pub fn standby(mut self, waits: bool) -> Self {
-        self.mesh.licensing.if_full = if waits { IfFull::Block } else { IfFull::Fail };
-        self
-    }
 }

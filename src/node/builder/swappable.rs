@@ -106,26 +106,12 @@ impl Builder {
     /// let builder = Node::builder("chat").history("/chat/{room}", history);
     /// # drop(builder);
     /// ```
-    pub fn history(self, pattern: &str, history: History) -> Self {
-        self.add_history("history", pattern, history)
-    }
-
-    fn add_history(mut self, setting: &'static str, pattern: &str, history: History) -> Self {
-        self.shown.add(setting, history.describe(pattern));
+    pub fn history(mut self, pattern: &str, history: History) -> Self {
+        self.shown.add("history", history.describe(pattern));
         if let Err(reason) = self.retention.add_history(pattern, history) {
             self.mistake.get_or_insert_with(|| no_history(pattern, reason));
         }
         self
-    }
-
-    /// Gives each [user](crate::User) an inbox of this size and age. A client that was away for longer than its session
-    /// lasts then gets what was sent to its user meanwhile, or a gap if the inbox has dropped some of it. A new client
-    /// reads the inbox as the history of the channel `@me`.
-    ///
-    /// An inbox that has messages counts as a [topic](crate::Limits::topics). Give all nodes the same setting, and
-    /// call this before a [`history`](Self::history) for `*`.
-    pub fn inbox(self, history: History) -> Self {
-        self.add_history("inbox", &format!("{}*", crate::proto::wire::channels::USERS), history)
     }
 
     /// Sets how long each part of a [stream](crate::TextStream) is kept, at least a second. A stream that has lost its

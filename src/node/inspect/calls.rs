@@ -7,12 +7,11 @@ use serde::de::DeserializeOwned;
 use crate::{
     api::reports::{FailedCallList, HandlerList, HandlerReport, MissingNodes},
     base::clock,
-    cluster::AskError,
     hub::RECENT_FOR,
     id::{NodeId, Principal},
     node::{
         Node,
-        operator_requests::{MAX_FAILED_CALLS, OperatorRequest, UNKNOWN_QUESTION},
+        operator_requests::{MAX_FAILED_CALLS, OperatorRequest},
     },
     proto::SmallMap,
     report::{CallFilter, FailedCallReport, RecentCalls},
@@ -78,9 +77,6 @@ impl Node {
         for (node, answer) in self.ask_all::<Vec<T>>(&request).await {
             match answer {
                 Ok(list) => items.extend(list.into_iter().map(|item| (node, item))),
-                Err(AskError::Refused(why)) if why == UNKNOWN_QUESTION => {
-                    missing.outdated.push(node.to_string())
-                }
                 Err(_) => missing.unanswered.push(node.to_string()),
             }
         }

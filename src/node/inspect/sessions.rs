@@ -55,7 +55,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn session_reports(
+    pub(crate) async fn session_reports(
         &self,
         filter: &SessionFilter,
         after: Option<SessionId>,
@@ -121,7 +121,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn session_details(&self, id: SessionId) -> Option<SessionDetails> {
+    pub(crate) async fn session_details(&self, id: SessionId) -> Option<SessionDetails> {
         let (node, mut details) = self.find_session(id).await?;
         let (mut reports, _unanswered) =
             self.add_connection_reports(vec![(node, details.session)]).await;
@@ -136,7 +136,7 @@ impl Node {
     /// Returns who is in a topic, or connected to any node of the cluster: at most `limit` people, the principals first.
     /// The page's `total` is how many there are. At most 100 sessions of each person are listed. See also
     /// [`Presence`](crate::Presence).
-    pub fn people_reports(
+    pub(crate) fn people_reports(
         &self,
         topic: Option<&TopicName>,
         limit: NonZeroUsize,
@@ -166,7 +166,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn explain_presence(
+    pub(crate) async fn explain_presence(
         &self,
         person: &str,
         topic: Option<&TopicName>,
@@ -473,12 +473,11 @@ impl<'a> Search<'a> {
 /// A value of a [`SessionFilter`] is invalid, so that no session can match. Correct the value and try again.
 #[derive(Clone, Eq, Error, PartialEq)]
 #[error("invalid session filter: `{name}`: {why}")]
-#[non_exhaustive]
-pub struct InvalidSessionFilter {
+pub(crate) struct InvalidSessionFilter {
     /// The name of the field.
-    pub name: &'static str,
+    pub(crate) name: &'static str,
     /// The values that are allowed.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 debug_as_sentence!(InvalidSessionFilter);

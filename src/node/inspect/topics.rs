@@ -39,7 +39,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn topic_reports(
+    pub(crate) async fn topic_reports(
         &self,
         prefix: &str,
         after: Option<&TopicName>,
@@ -91,7 +91,7 @@ impl Node {
 
     /// Returns the messages of the cluster that wait to be [published later](crate::Topic::publish_in), ordered by
     /// topic and name. `after` is the `next` of the previous page.
-    pub fn schedule_reports(
+    pub(crate) fn schedule_reports(
         &self,
         after: Option<&str>,
         limit: NonZeroUsize,
@@ -114,7 +114,7 @@ impl Node {
 
     /// Returns the [exclusive subscriptions](crate::Topic::subscribe_exclusive) of the cluster, each with the node
     /// that currently consumes it. `after` is the `next` of the previous page.
-    pub fn subscription_reports(
+    pub(crate) fn subscription_reports(
         &self,
         after: Option<&str>,
         limit: NonZeroUsize,
@@ -129,12 +129,12 @@ impl Node {
     }
 
     /// Returns the closed topics, ordered by name, even if nothing is kept of them.
-    pub fn closed_topics(&self) -> Vec<TopicName> {
+    pub(crate) fn closed_topics(&self) -> Vec<TopicName> {
         self.inner.hub.with(|core, _| core.replica().closures().closed().cloned().collect())
     }
 
     /// Returns a report on a topic, if the topic exists or is closed.
-    pub fn topic_report(&self, name: &TopicName) -> Option<TopicReport> {
+    pub(crate) fn topic_report(&self, name: &TopicName) -> Option<TopicReport> {
         self.inner.hub.with(|core, _| {
             let topics = core.replica().topics();
             let report = topics.find(name).map(|key| topic_report(core, topics.get(key)));
@@ -152,7 +152,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn message_reports(
+    pub(crate) async fn message_reports(
         &self,
         name: &TopicName,
         before: Option<MessageId>,
@@ -197,7 +197,7 @@ impl Node {
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
-    pub async fn reader_reports(
+    pub(crate) async fn reader_reports(
         &self,
         name: &TopicName,
         after: Option<SessionId>,

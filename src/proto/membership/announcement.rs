@@ -18,7 +18,7 @@ pub enum MemberState {
     /// [`Node::drain`](crate::Node::drain).
     Draining,
     /// The node may not serve clients yet: it does not know whether the licence allows another active node, or it
-    /// waits until the licence does. See [`Builder::standby`](crate::Builder::standby).
+    /// waits until the licence does. See [`Builder::wait_for_seat`](crate::Builder::wait_for_seat).
     Joining,
 }
 

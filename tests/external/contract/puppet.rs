@@ -18,7 +18,7 @@ use exosphere::{
     Older,
     client::{
         CallError, Channel, Client, ConnectError, ConnectionState, Event, Listener, LiveState,
-        OlderMessages, SharedState,
+        OlderMessages,
     },
     live,
 };
@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 
 const SAID: live::Event<String> = live::Event::new("said");
+const ADD: live::Event<String> = live::Event::new("add");
 const ADDED: live::Event<String> = live::Event::new("added");
 const SET: live::Event<(String, String)> = live::Event::new("set");
 const SHOUT: live::asking::Question<String, String> = live::asking::Question::new("shout");
@@ -36,7 +37,7 @@ type Outcome = Result<Value, String>;
 #[derive(Default)]
 struct Puppet {
     channels: RefCell<HashMap<u64, Channel>>,
-    states: RefCell<HashMap<u64, SharedState<Vec<String>, String>>>,
+    states: RefCell<HashMap<u64, LiveState<Vec<String>>>>,
     listeners: RefCell<HashMap<u64, Listener<String>>>,
     boards: RefCell<HashMap<u64, LiveState<Vec<String>>>>,
     maps: RefCell<HashMap<u64, LiveState<BTreeMap<String, String>>>>,
@@ -107,8 +108,8 @@ impl Puppet {
         }
         match call["name"].as_str().unwrap() {
             "push" => {
-                let pusher = client.pusher();
-                Box::pin(async move { pusher.push(text).await.map(nothing).map_err(describe) })
+                let pushing = client.push(text);
+                Box::pin(async { pushing.await.map(nothing).map_err(describe) })
             }
             "subscribe" => {
                 let subscribing = client.subscribe(text).history(limit(&call));
@@ -119,8 +120,8 @@ impl Puppet {
                 })
             }
             "follow" => {
-                let add = |list: &mut Vec<String>, item: &String| list.push(item.clone());
-                let following = client.follow(&text, add);
+                let following = client.shared_state(&text);
+                let following = following.reduce(ADD, Vec::push).reduce(ADDED, Vec::push);
                 Box::pin(async move {
                     let state = following.await.map_err(describe)?;
                     self.states.borrow_mut().insert(id, state);
@@ -179,8 +180,10 @@ impl Puppet {
             }
             "change" => {
                 let answer = match call["timeout"].as_u64() {
-                    Some(ms) => state().change_within(text, Duration::from_millis(ms)).await,
-                    None => state().change(text).await,
+                    Some(ms) => {
+                        state().change_within::<()>("add", text, Duration::from_millis(ms)).await
+                    }
+                    None => state().change::<()>("add", text).await,
                 };
                 answer.map(nothing).map_err(describe)
             }

@@ -42,13 +42,6 @@ async fn main() {
         .route("/room/{id}", sign)
         .authorize("/room/{id}", guard)
         .history("/room/{id}", History::default())
-        .route("/list/{id}", append)
-        .authorize("/list/{id}", guard)
-        .state("/list/{id}", async |access: Access| {
-            let items = items_of(access.param("id").unwrap());
-            Ok(Versioned::new(items.len() as u64, items))
-        })
-        .inbox(History::default())
         .mount(app());
     let node = builder.from_env().start().await.unwrap();
     node.drain_on_signal();
@@ -76,6 +69,8 @@ fn app() -> App {
         Ok(Versioned::new(items.len() as u64, items))
     };
     App::new()
+        .inbox(History::default())
+        .channel("/list/{id}", Channel::new(list_member).load(load).on("add", append))
         .channel("/chat/{id}", chat.history(History::default()))
         .channel("/board/{id}", Channel::new(member).load(load).on("add", add))
         .channel("/map/{id}", Channel::new(member).map().on("set", set))
@@ -95,6 +90,15 @@ async fn set(topic: Topic, Data((key, text)): Data<(String, String)>) -> Result 
 async fn member(Path(id): Path<String>) -> Result<Allow> {
     match fs::read_to_string(format!("rights-{id}")).as_deref() {
         Ok("none") => refuse("members_only", "Only members may enter."),
+        Ok("read") => Ok(Allow::read()),
+        _ => Ok(Allow::write()),
+    }
+}
+
+async fn list_member(Path(id): Path<String>) -> Result<Allow> {
+    match fs::read_to_string(format!("rights-{id}")).as_deref() {
+        Ok("none") => refuse("members_only", "members only"),
+        Ok("unknown") => Err(Refusal::temporary("the database is away").into()),
         Ok("read") => Ok(Allow::read()),
         _ => Ok(Allow::write()),
     }
@@ -160,16 +164,18 @@ async fn sign(session: Session, message: Message) -> Result<(), Close> {
 }
 
 /// Adds an item to a list, unless an earlier run has added it.
-async fn append(session: Session, message: Message) -> Result<(), Close> {
-    let id = session.param("id").unwrap();
-    let item: String = message.parse_json()?;
-    add_line(&format!("handled-{}", session.principal().unwrap()), &item);
-    let items = items_of(id);
+async fn append(
+    user: Principal,
+    Path(id): Path<String>,
+    Data(item): Data<String>,
+) -> Result<Changed> {
+    add_line(&format!("handled-{user}"), &item);
+    let items = items_of(&id);
     let index = items.iter().position(|known| *known == item).unwrap_or(items.len());
     if index == items.len() {
         add_line(&format!("list-{id}"), &item);
     }
-    session.publish_change(index as u64 + 1, item).await
+    Ok(Changed::new(index as u64 + 1, ADDED, item))
 }
 
 fn add_line(path: &str, line: &str) {

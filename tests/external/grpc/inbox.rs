@@ -4,10 +4,13 @@ use std::time::SystemTime;
 
 use exosphere::History;
 
+use exosphere::live::App;
+
 use super::*;
 
 async fn with_inbox(place: &Place) -> Node {
-    let builder = place.node().authenticate(authenticate).inbox(History::default());
+    let builder =
+        place.node().authenticate(authenticate).mount(App::new().inbox(History::default()));
     builder.start().await.unwrap()
 }
 

@@ -9,10 +9,10 @@ use std::{
 };
 
 use exosphere::client::{Client, ConnectError, Event};
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{FutureExt, SinkExt, StreamExt};
 use tokio::{
     sync::mpsc,
-    task::JoinHandle,
+    task::{JoinHandle, unconstrained},
     time::{MissedTickBehavior, interval, sleep},
 };
 use tokio_tungstenite::{connect_async, tungstenite::Message};
@@ -55,13 +55,10 @@ impl Publisher {
                     break;
                 }
                 noted.note(name, What::Sent(number));
-                let push = match client.begin_push(format!("{publisher} {number}")).await {
-                    Ok(push) => push,
-                    Err(error) => {
-                        noted.note(name, What::Failed(number, error.to_string()));
-                        break;
-                    }
-                };
+                // The first poll gives the push its place in the order. `AHEAD` leaves it room in the client's queue.
+                let push = client.push(format!("{publisher} {number}"));
+                let push = unconstrained(push).shared();
+                let _ = push.clone().now_or_never();
                 if pushed.send((number, push)).await.is_err() {
                     break;
                 }

@@ -1,6 +1,7 @@
 //! The device of one user.
 
 use exosphere::client::Client;
+use futures_util::FutureExt;
 use tokio::sync::mpsc;
 
 use super::site::{BROKEN, PATH, ROOM, SharedRecord, text_of};
@@ -31,7 +32,6 @@ pub(super) async fn start(
     let dialer = uplink.clone();
     let mut builder = Client::builder((0..nodes).map(url))
         .header("user", user.to_string())
-        .report_failures()
         .dial_with(move |port| dialer.connect(usize::from(port) - 1));
     if polls {
         builder = builder.long_polling_only();
@@ -50,8 +50,11 @@ pub(super) async fn start(
                 command = received.recv() => command,
             };
             let (push, pushed) = match command {
-                Some(Command::PushToRoom(push)) => (push, room.begin_push(text_of(push)).await),
-                Some(Command::PushToPath(push)) => (push, client.begin_push(text_of(push)).await),
+                Some(Command::PushToRoom(push)) => {
+                    let room = room.clone();
+                    (push, async move { room.push(text_of(push)).await }.boxed())
+                }
+                Some(Command::PushToPath(push)) => (push, client.push(text_of(push)).boxed()),
                 Some(Command::OpenBrokenChannel) => {
                     let subscribe = client.subscribe(BROKEN);
                     crate::spawn(async move {
@@ -64,7 +67,7 @@ pub(super) async fn start(
             };
             let record = record.clone();
             crate::spawn(async move {
-                if pushed.unwrap().await.is_ok() {
+                if pushed.await.is_ok() {
                     record.lock().acknowledge(push);
                 }
             });

@@ -27,13 +27,18 @@ pub(super) const WRITTEN: Event<Row> = Event::new("written");
 pub(super) const REMEMBERED: Duration = Duration::from_secs(10);
 
 pub(super) fn app(record: &SharedRecord, history: History, is_shared: bool) -> App<SharedRecord> {
-    let load = move |State(record), rows: Rows| board::load(record, rows, is_shared);
-    App::with_state(record.clone())
+    board_app(record, is_shared)
         .sign_in(sign_in)
         .channel("/project/{id}", Channel::new(member).on("say", say).history(history))
         .channel("/vip/{id}", Channel::new(vip).on("say", say).history(history))
-        .channel(BOARD, Channel::new(signed_in).load(load).on("write", write))
         .inbox(history)
+}
+
+/// Returns an application with only the shared state, which the seeds with raw routes have too.
+pub(super) fn board_app(record: &SharedRecord, is_shared: bool) -> App<SharedRecord> {
+    let load = move |State(record), rows: Rows| board::load(record, rows, is_shared);
+    let board = Channel::new(signed_in).load(load).on("write", write);
+    App::with_state(record.clone()).channel(BOARD, board)
 }
 
 async fn sign_in(headers: HeaderMap) -> Result<Option<Principal>> {

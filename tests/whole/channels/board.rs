@@ -8,10 +8,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use exosphere::{
-    Close, HandlerError, Message, Refusal, Rows, Session, Versioned,
-    client::{Client, LiveState, SharedState, SubscribeError},
+    HandlerError, Refusal, Rows, Versioned,
+    client::{Client, Follow, LiveState},
 };
-use futures_util::{TryFutureExt, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -26,67 +25,11 @@ pub(super) const BOARD: &str = "/board";
 
 const EPOCH: u64 = 1_000;
 
-/// A device's copy, from a raw route or from an `App`.
-#[derive(Clone)]
-pub(super) enum List {
-    Raw(SharedState<Vec<Row>, Row>),
-    Named(LiveState<Vec<Row>>),
-}
+/// A device's copy.
+pub(super) type List = LiveState<Vec<Row>>;
 
-/// Evaluates an expression for either kind of list.
-macro_rules! either {
-    ($list:expr, $state:ident => $body:expr) => {
-        match $list {
-            List::Raw($state) => $body,
-            List::Named($state) => $body,
-        }
-    };
-}
-
-impl List {
-    pub(super) fn follow(
-        client: &Client,
-        is_app: bool,
-    ) -> BoxFuture<'static, Result<Self, SubscribeError>> {
-        let cursor = |row: &Row| row.n;
-        if !is_app {
-            return Box::pin(client.follow_list(BOARD, 2, cursor, apply).map_ok(Self::Raw));
-        }
-        let reduce = |rows: &mut Vec<Row>, row| apply(rows, &row, false);
-        let following = client.shared_state(BOARD).window(2, cursor).reduce(WRITTEN, reduce);
-        Box::pin(following.into_future().map_ok(Self::Named))
-    }
-
-    pub(super) async fn change(self, row: Row) {
-        match self {
-            Self::Raw(list) => _ = list.change(row).await,
-            Self::Named(list) => _ = list.change::<()>("write", row).await,
-        }
-    }
-
-    pub(super) async fn older(self, rows: usize) {
-        let _ = either!(self, list => list.older(rows).await);
-    }
-
-    pub(super) fn shrink(&self, rows: usize) {
-        either!(self, list => list.shrink(rows));
-    }
-
-    async fn changed(&mut self) -> Result<(), SubscribeError> {
-        either!(self, list => list.changed().await)
-    }
-
-    fn state(&self) -> Vec<Row> {
-        either!(self, list => list.state())
-    }
-
-    fn confirmed(&self) -> (u64, Vec<Row>) {
-        either!(self, list => list.confirmed())
-    }
-
-    fn has_older(&self) -> bool {
-        either!(self, list => list.has_older())
-    }
+pub(super) fn follow(client: &Client) -> Follow<Vec<Row>> {
+    client.shared_state(BOARD).window(2, |row: &Row| row.n).reduce(WRITTEN, apply)
 }
 
 /// A row, and the change that writes it. The handler chooses `n`.
@@ -97,13 +40,10 @@ pub(super) struct Row {
 }
 
 /// Some items delete their row.
-pub(super) fn apply(rows: &mut Vec<Row>, row: &Row, is_pending: bool) {
-    if is_pending {
-        return rows.push(*row);
-    }
+fn apply(rows: &mut Vec<Row>, row: Row) {
     rows.retain(|other| other.n != row.n);
     if !row.item.is_multiple_of(6) {
-        rows.insert(rows.partition_point(|other| other.n < row.n), *row);
+        rows.insert(rows.partition_point(|other| other.n < row.n), row);
     }
 }
 
@@ -129,7 +69,7 @@ impl Board {
             let newest = self.now.0 % EPOCH;
             let n = if item.is_multiple_of(3) { 1 + item / 6 % newest } else { newest };
             let row = Row { n: n as i64, item };
-            apply(&mut self.now.1, &row, false);
+            apply(&mut self.now.1, row);
             if self.earlier.iter().any(|(version, _)| *version == self.now.0) {
                 self.unseen.insert(item, row.n);
             }
@@ -162,16 +102,6 @@ impl Board {
 fn is_window(list: &List, (version, rows): &(u64, Vec<Row>)) -> bool {
     let (shown_version, shown) = list.confirmed();
     shown_version == *version && rows.ends_with(&shown) && (list.has_older() || shown == *rows)
-}
-
-pub(super) async fn change(
-    record: SharedRecord,
-    session: Session,
-    message: Message,
-) -> Result<(), HandlerError> {
-    let Row { item, .. } = message.parse_json()?;
-    let (version, row) = write(&record, item).await?;
-    session.publish_change(version, row).await.map_err(Close::into)
 }
 
 /// An item decides whether it is refused, and how long after its commit it is published, if at all.
@@ -207,11 +137,7 @@ pub(super) async fn load(
     Ok(if is_shared { state.same_for_all() } else { state })
 }
 
-pub(super) async fn watch(
-    device: usize,
-    following: impl Future<Output = Result<List, SubscribeError>>,
-    record: SharedRecord,
-) {
+pub(super) async fn watch(device: usize, following: Follow<Vec<Row>>, record: SharedRecord) {
     let Ok(mut list) = following.await else { return }; // The database was away for too long.
     record.lock().count("followers").board.lists[device] = Some(list.clone());
     loop {

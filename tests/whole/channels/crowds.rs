@@ -6,8 +6,9 @@ use std::{
 };
 
 use exosphere::{
-    Access, Message, Principal, Refusal, Versioned,
-    client::{Client, SharedState, SubscribeError},
+    Access, Principal, Refusal, Versioned,
+    client::{Client, LiveState, SubscribeError},
+    live::{App, Channel, Event, Path, anyone},
     sim::Cluster,
 };
 use futures_util::future::join_all;
@@ -16,6 +17,8 @@ use crate::lines::Uplink;
 use crate::{entropy, isolated};
 
 const SECOND: Duration = Duration::from_secs(1);
+
+const TOUCHED: Event<()> = Event::new("touched");
 
 #[derive(Default)]
 struct Database {
@@ -29,7 +32,7 @@ struct Database {
 fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Uplink) {
     entropy::draw_from(1); // Clients draw their backoff from the system.
     let database = Arc::clone(database);
-    let load = move |access: Access| {
+    let load = move |Path(name): Path<String>, user: Principal| {
         let database = Arc::clone(&database);
         async move {
             let version = {
@@ -39,17 +42,13 @@ fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Uplink) {
                 database.most_at_once = database.most_at_once.max(database.running);
                 database.version
             };
-            let is_heavy = access.topic().starts_with("/state/heavy");
+            let is_heavy = name.starts_with("heavy");
             tokio::time::sleep(if is_heavy { 2 * SECOND } else { SECOND / 100 }).await;
             database.lock().unwrap().running -= 1;
-            match access.param("name").unwrap() {
-                "own" => Ok(Versioned::new(version, access.principal().unwrap().as_str())),
-                "picky" if access.principal().unwrap().as_str() != "0" => {
-                    Err(Refusal::new("not for you").into())
-                }
-                "slow" if access.principal().unwrap().as_str() != "0" => {
-                    std::future::pending().await
-                }
+            match &*name {
+                "own" => Ok(Versioned::new(version, user.as_str())),
+                "picky" if user.as_str() != "0" => Err(Refusal::new("not for you").into()),
+                "slow" if user.as_str() != "0" => std::future::pending().await,
                 "deleted" => Err(Refusal::new("there is no such board").into()),
                 "heavy-count" => Ok(Versioned::unversioned(version.to_string())),
                 "doomed" if version > 0 => Err(Refusal::new("it was deleted").into()),
@@ -66,9 +65,8 @@ fn start(database: &Arc<Mutex<Database>>) -> (Cluster, Uplink) {
         .authenticate(|request| {
             std::future::ready(Ok(Principal::new(request.headers["user"].to_str().unwrap()).ok()))
         })
-        .route("/live", || async |_: exosphere::Session, _: Message| Ok(()))
         .authorize("*", guard)
-        .state("/state/{name}", load)
+        .mount(App::new().channel("/state/{name}", Channel::new(anyone).load(load)))
         .core_limits(|limits| limits.session_kept = 8 * SECOND)
         .start()
         .unwrap();
@@ -80,11 +78,11 @@ async fn follow(
     uplink: &Uplink,
     user: usize,
     topic: &str,
-) -> Result<(Client, SharedState<String, ()>), SubscribeError> {
+) -> Result<(Client, LiveState<String>), SubscribeError> {
     let uplink = uplink.clone();
     let builder = Client::builder(["ws://127.0.0.1:1/live"]).header("user", user.to_string());
     let client = builder.dial_with(move |_| uplink.connect(0)).connect().await.unwrap();
-    let state = client.follow(topic, |_, ()| {}).await?;
+    let state = client.shared_state(topic).reduce(TOUCHED, |_, ()| {}).await?;
     Ok((client, state))
 }
 
@@ -105,12 +103,7 @@ fn a_crowd_that_returns_causes_few_loads() {
             *database.lock().unwrap() = Database { version, ..Database::default() };
             if missed > 0 {
                 cluster
-                    .run(
-                        cluster
-                            .topic(0, "/state/all")
-                            .unwrap()
-                            .publish(Message::change(version, ()).unwrap()),
-                    )
+                    .run(cluster.topic(0, "/state/all").unwrap().change(version, TOUCHED, ()))
                     .unwrap();
             }
             uplink.mend();
@@ -198,9 +191,7 @@ fn a_state_that_is_deleted_between_two_checks_is_loaded_again() {
         let (cluster, uplink) = start(&database);
         let (_client, state) = cluster.run(follow(&uplink, 0, "/state/all")).unwrap();
         cluster.run_for(11 * SECOND);
-        cluster
-            .run(cluster.topic(1, "/state/all").unwrap().publish(Message::change(1, ()).unwrap()))
-            .unwrap();
+        cluster.run(cluster.topic(1, "/state/all").unwrap().change(1, TOUCHED, ())).unwrap();
         for (seconds, version) in [(1, 1), (10, 0)] {
             cluster.run_for(seconds * SECOND);
             assert_eq!(state.confirmed().0, version);
@@ -215,7 +206,7 @@ fn a_state_that_cannot_be_had_is_refused_with_its_reason() {
         let (cluster, uplink) = start(&database);
         for (topic, reason, loads) in [
             ("/state/secret", "members only", 0),
-            ("/other", "`Builder::state`", 0),
+            ("/other", "`Channel::load`", 0),
             ("/state/deleted", "no such board", 1),
             ("/state/number", "another type", 2),
         ] {

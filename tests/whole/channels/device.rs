@@ -23,7 +23,7 @@ use tokio_tungstenite::{client_async, tungstenite::client::IntoClientRequest};
 
 use super::{
     app::{self, text_of},
-    board::{self, List},
+    board,
     rules::Paging,
     site::{ARCHIVE, STAFF, SharedRecord, USERS},
 };
@@ -82,7 +82,7 @@ impl Device {
             record.lock().confirm_reading(number, STAFF);
         }
         let is_app = record.lock().is_app;
-        let following = List::follow(&client, is_app);
+        let following = board::follow(&client);
         crate::spawn(board::watch(number, following, record.clone()));
         let (channels, subscribing) = Default::default();
         let device = Self {

@@ -16,11 +16,7 @@ use exosphere::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{
-    app,
-    board::{self, BOARD},
-    rules::Record,
-};
+use super::{app, board::BOARD, rules::Record};
 
 pub(super) const USERS: [&str; 3] = ["ana", "bob", "cy"];
 
@@ -90,7 +86,7 @@ pub(super) fn start(seed: u64, record: &SharedRecord) -> Cluster {
 }
 
 fn add_raw_routes(builder: Builder, seed: u64, record: &SharedRecord) -> Builder {
-    let [signs, guards, projects, vips, changes, loads] = [(); 6].map(|()| record.clone());
+    let [signs, guards, projects, vips] = [(); 4].map(|()| record.clone());
     let mut builder = builder
         .authenticate(move |request| {
             let name = request.headers.get("user").map(|name| name.to_str().unwrap());
@@ -99,9 +95,7 @@ fn add_raw_routes(builder: Builder, seed: u64, record: &SharedRecord) -> Builder
         .route("/project/{id}", move || Room { record: projects.clone(), is_vip: false })
         .route("/vip/{id}", move || Room { record: vips.clone(), is_vip: true })
         .authorize("/project/{id}", move |access| members_only(guards.clone(), access))
-        .route(BOARD, move || exosphere::with_state(changes.clone(), board::change))
-        .authorize(BOARD, async |_| Ok(()))
-        .state(BOARD, move |access| board::load(loads.clone(), access.rows(), seed % 4 < 2));
+        .mount(app::board_app(record, seed % 4 < 2));
     if seed.is_multiple_of(2) {
         let signed_in = async |access: Access| access.claims::<Claims>().map(drop);
         builder = builder.authorize("*", signed_in);

@@ -175,11 +175,15 @@ impl Story {
                 self.record.lock().board.restore(item as usize, has_epoch);
             }
             (1..6, Some(list)) => list.shrink(1),
-            (6..14, Some(list)) => self.now(|| crate::spawn(list.older(2))),
+            (6..14, Some(list)) => {
+                self.now(|| crate::spawn(async move { _ = list.older(2).await }))
+            }
             _ => {}
         }
         match list.filter(|_| self.dice.happens(900)) {
-            Some(list) => self.now(|| crate::spawn(list.change(row))),
+            Some(list) => {
+                self.now(|| crate::spawn(async move { _ = list.change::<()>("write", row).await }))
+            }
             None => _ = self.record.lock().board.commit(item),
         }
     }

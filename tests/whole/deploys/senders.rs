@@ -334,11 +334,13 @@ fn a_push_keeps_its_id_in_a_later_session() {
             let client = site.connect(user).await;
             let session = client.session();
             client.push("first").await.unwrap();
-            let pushed = client.begin_push("cut").await.unwrap();
             let has_expired = || !site.cluster.knows(1, session);
-            until("the session expires", 2 * SESSION_KEPT, has_expired).await;
-            site.reach(Some(1));
-            pushed.await.unwrap();
+            let returning = async {
+                until("the session expires", 2 * SESSION_KEPT, has_expired).await;
+                site.reach(Some(1));
+            };
+            let (pushed, ()) = tokio::join!(client.push("cut"), returning);
+            pushed.unwrap();
             client.push("last").await.unwrap();
             assert_eq!(site.runs_elsewhere(SOON).await, ["cut", "last"]);
             let state = site.state();

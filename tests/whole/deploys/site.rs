@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use exosphere::{Builder, History, Limits, Node, Principal, client::Client};
+use exosphere::{Builder, History, Limits, Node, Principal, client::Client, live::App};
 use http::{Request, StatusCode, request::Parts};
 use http_body_util::{BodyExt, Empty};
 use hyper::{server::conn::http1, service::Service};
@@ -56,7 +56,7 @@ pub(super) async fn start_with(
             .authorize("*", async |_| Ok(()))
             .history("/kept/*", history)
             .history("/brief/*", History { kept_for: BRIEF, ..history })
-            .inbox(history)
+            .mount(App::new().inbox(history))
     };
     cluster.try_start(machine, configure).await.unwrap();
 }

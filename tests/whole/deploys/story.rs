@@ -7,7 +7,7 @@ use std::{
 
 use exosphere::{
     Node, StreamEnd, StreamEvent,
-    client::{Client, ConnectionState, Pusher},
+    client::{Client, ConnectionState},
 };
 use tokio::time::{Instant, interval, sleep};
 use tokio_util::sync::CancellationToken;
@@ -76,22 +76,31 @@ pub(super) async fn run(mut dice: Dice) -> Arc<Mutex<Record>> {
     story.record
 }
 
-/// Pushes a question two seconds after each answer. The answer shows that the push is stored, and that its handler has run.
-async fn keep_pushing(device: usize, pusher: Pusher, record: Arc<Mutex<Record>>) {
-    loop {
+/// Pushes a question, and pauses for two seconds after its answer. The answer shows that the push is stored, and that its
+/// handler has run.
+fn push(
+    device: usize,
+    client: &Client,
+    record: &Arc<Mutex<Record>>,
+) -> impl Future<Output = ()> + use<> {
+    let asking = client.ask("there?", 600 * SECOND);
+    let record = Arc::clone(record);
+    async move {
         record.lock().unwrap().begin_push(device);
-        let _ = pusher.ask("there?", 600 * SECOND).await; // The session may expire.
+        let _ = asking.await; // The session may expire.
         record.lock().unwrap().end_push(device);
         sleep(2 * SECOND).await;
     }
 }
 
-/// Records what a client sees, and how long it waits.
+/// Keeps a client pushing. Records what it sees, and how long it waits.
 async fn watch(device: usize, mut client: Client, record: Arc<Mutex<Record>>) {
     let mut ticks = interval(TICK);
+    let mut pushing = Box::pin(push(device, &client, &record));
     loop {
         tokio::select! {
             biased;
+            () = &mut pushing => pushing.set(push(device, &client, &record)),
             Some(event) = client.next() => record.lock().unwrap().see(device, &event),
             _ = ticks.tick() => {
                 let is_connected = client.state() == ConnectionState::Connected;
@@ -202,7 +211,6 @@ impl Story {
             self.record().subscribe(device, topic, asked_at);
         }
         self.record().step("devices", &format!("device {device} has subscribed"));
-        spawn(keep_pushing(device, client.pusher(), Arc::clone(&self.record)));
         spawn(watch(device, client, Arc::clone(&self.record)));
     }
 

@@ -6,6 +6,7 @@ use exosphere::{
     AnswerError,
     client::{Channel, Client, ConnectionState, SubscribeError},
 };
+use futures_util::FutureExt;
 use tokio::{sync::mpsc, time::interval};
 
 use super::site::{HandlerAction, PATH, ROOM, SharedRecord};
@@ -64,7 +65,6 @@ pub(super) async fn start(
             format!("{visit} {}", (clock.lock().steps.now() + token_life).as_millis())
         })
         .on_question(async |_| Ok("yes".into()))
-        .report_failures()
         .dial_with(move |port| dialer.connect(usize::from(port) - 1));
     if polls {
         builder = builder.long_polling_only();
@@ -85,7 +85,7 @@ impl Device {
                 _ = ticks.tick() => self.watch(),
                 Some(event) = self.client.next() => self.record.lock().see(self.visit, &event),
                 command = commands.recv() => match command {
-                    Some(command) => self.obey(command).await,
+                    Some(command) => self.obey(command),
                     None => return,
                 },
             }
@@ -102,21 +102,18 @@ impl Device {
         record.watch(self.visit, self.uplink.are_nodes_linked(), is_connected);
     }
 
-    async fn obey(&self, command: Command) {
+    fn obey(&self, command: Command) {
         let record = self.record.clone();
         match command {
             Command::Push { wait, task, is_to_channel } => {
                 let push = record.lock().send(self.visit, wait, task, false);
+                let room = self.room.clone();
                 let pushed = if is_to_channel {
-                    self.room.begin_push(push.to_string()).await
+                    async move { room.push(push.to_string()).await }.boxed()
                 } else {
-                    self.client.begin_push(push.to_string()).await
+                    self.client.push(push.to_string()).boxed()
                 };
-                let (Ok(pushed), granted) =
-                    (pushed, self.client.subscribe(format!("/granted/{push}")))
-                else {
-                    return;
-                };
+                let granted = self.client.subscribe(format!("/granted/{push}"));
                 crate::spawn(async move {
                     if pushed.await.is_err() {
                         return;

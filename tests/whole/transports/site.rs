@@ -7,6 +7,7 @@ use std::{
 
 use exosphere::{
     Builder, Close, Handler, HandlerError, History, Message, Principal, Refusal, Session,
+    live::App,
     socketio::{Event, Namespace, Socket, SocketIo},
 };
 use futures_util::FutureExt;
@@ -77,7 +78,7 @@ impl Site {
             .route(PATH, self.clone())
             .socket_io(SocketIo::new().recovery(true).ns(NAMESPACE, shop))
             .history(PATH, History::default())
-            .inbox(History::default())
+            .mount(App::new().inbox(History::default()))
     }
 
     /// Answers a keyed event with its own number.

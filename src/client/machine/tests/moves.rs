@@ -60,14 +60,6 @@ fn a_move_without_a_loss_gives_the_last_change_a_second_to_arrive() {
 }
 
 #[test]
-fn a_released_node_is_trusted() {
-    let mut world = World::told_of(&[]).with_two_channels();
-    world.lose();
-    world.connect(1, 2, true);
-    assert_eq!(world.said(), []);
-}
-
-#[test]
 fn a_move_without_a_loss_asks_again_only_after_a_second() {
     for (millis, requests) in [(900, 0), (1_100, 1)] {
         let mut world = World::told_of(&[]);

@@ -108,12 +108,11 @@ function handlers(signal) {
 
 /**
  * @param {ReturnType<typeof panel>} where
- * @param {{ unanswered: string[], outdated: string[], gone: string[] }} told
+ * @param {{ unanswered: string[], gone: string[] }} told
  */
-function warnOfMissingNodes(where, { unanswered, outdated, gone }) {
+function warnOfMissingNodes(where, { unanswered, gone }) {
   const reasons = [
     ...unanswered.map((node) => `no answer from ${short(node)}`),
-    ...outdated.map((node) => `${short(node)} is too old to record calls`),
     ...gone.map((node) => `${short(node)} is gone with its records`),
   ];
   if (reasons.length > 0) where.notice(`The list is incomplete: ${reasons.join(", ")}.`, "warn");

@@ -106,7 +106,6 @@ function readable({ name, values }) {
 function settings(last) {
   const element = h("div", { class: "two" }, last);
   const update = (told) => showOnce(element, told.settings ?? [], (/** @type {Setting[]} */ all) => {
-    if (all.length === 0) return [h("p", { class: "notice quiet" }, "This node's version does not report its other settings."), last];
     const panels = [...new Set(all.map((setting) => setting.group))].map((group) => {
       const it = panel(words(group), { note: "Set when the node starts" });
       fill(it.body, h("dl", { class: "facts" }, all.filter((setting) => setting.group === group).map(settingRow)));

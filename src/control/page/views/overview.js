@@ -73,12 +73,12 @@ export function overview({ signal }) {
 
 /**
  * @param {ReturnType<typeof figure>} failed
- * @param {{ items: import("./calls.js").Handler[], unanswered: string[], outdated: string[], gone: string[] }} told
+ * @param {{ items: import("./calls.js").Handler[], unanswered: string[], gone: string[] }} told
  */
-function showFailedCalls(failed, { items, unanswered, outdated, gone }) {
+function showFailedCalls(failed, { items, unanswered, gone }) {
   const count = sum(items, (handler) => handler.failed);
   const worst = items.reduce((most, handler) => (handler.failed > most.failed ? handler : most), items[0]);
-  const isPartial = unanswered.length + outdated.length + gone.length > 0;
+  const isPartial = unanswered.length + gone.length > 0;
   const span = isPartial ? "at least, in 5 min" : "in five minutes";
   failed.update(number(count), count > 0 ? `${span}, most in ${worst.name}` : span, count > 0 ? "bad" : null);
 }

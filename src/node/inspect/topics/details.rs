@@ -32,7 +32,7 @@ impl Node {
         let mut topic =
             self.topic_report(name).or_else(|| (!schedules.is_empty()).then(Default::default))?;
         topic.name = name.to_string();
-        let mut filters = self.report().filters;
+        let mut filters = self.own_report().filters;
         // If the topic carries the broadcasts of a WebSocket path, list the filters that match that path too.
         let path = WebSocket::path_of_broadcasts(name);
         filters
