@@ -19,7 +19,6 @@ pub(crate) mod expiry;
 mod log_throttle;
 #[cfg(feature = "node")]
 pub(crate) mod logging;
-mod on_drop;
 #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "a client reads certificates only"))]
 pub(crate) mod pem;
 #[cfg(feature = "node")]
@@ -40,4 +39,3 @@ pub(crate) use self::{
 };
 #[cfg(feature = "node")]
 pub(crate) use crate::sentence::with_causes;
-pub(crate) use on_drop::OnDrop;

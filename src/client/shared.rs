@@ -14,6 +14,7 @@ use std::{
 
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
+use scopeguard::ScopeGuard;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot},
     time::sleep,
@@ -31,7 +32,7 @@ use super::{
     requests::Endpoint,
 };
 use crate::{
-    base::{OnDrop, clock},
+    base::clock,
     id::PushKey,
     message::{AnswerError, Message},
     proto::wire::{MAX_MESSAGE_BYTES, postman::FromClient},
@@ -235,9 +236,11 @@ impl Shared {
     }
 
     /// Makes the client read past full listeners for a shared state, until the returned guard is dropped.
-    pub(super) fn read_ahead(&self) -> OnDrop<impl FnOnce()> {
+    pub(super) fn read_ahead(&self) -> ScopeGuard<(), impl FnOnce(())> {
         self.command(|machine| machine.waiting_states += 1);
-        OnDrop::new(move || self.update_without_waking(|machine, _| machine.waiting_states -= 1))
+        scopeguard::guard((), move |()| {
+            self.update_without_waking(|machine, _| machine.waiting_states -= 1)
+        })
     }
 
     /// Runs `act` on the machine, and wakes nobody. This is for changes that only the caller waits for.
@@ -381,7 +384,7 @@ impl Shared {
             key
         };
         drop(permit);
-        let _cancel = OnDrop::new(|| {
+        let _cancel = scopeguard::guard((), |()| {
             let mut state = self.state.lock();
             if state.answer_waiters.remove(&key).is_none() {
                 return;
@@ -414,7 +417,7 @@ impl Shared {
             state.machine.channels.subscribe(name, holder)
         };
         self.handle(ClientMachine::sync_channels);
-        let cancel = OnDrop::new(|| {
+        let cancel = scopeguard::guard((), |()| {
             self.state.lock().subscribe_waiters.retain(|_, callers| {
                 callers.retain(|caller| !caller.is_closed());
                 !callers.is_empty()

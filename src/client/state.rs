@@ -42,7 +42,7 @@ use super::{
     subscribing::Channel,
 };
 use crate::{
-    base::{OnDrop, clock},
+    base::clock,
     message::{Message, Refusal},
     proto::wire::rows::Rows,
 };
@@ -297,7 +297,7 @@ impl ChannelSubscription {
 
     /// Registers for the topic's changes, and then subscribes to its channel.
     async fn open(shared: &Arc<Shared>, topic: &str) -> Result<Self, SubscribeError> {
-        let _on_failure = OnDrop::new(|| Self::remove_closed_followers(shared));
+        let _on_failure = scopeguard::guard((), |()| Self::remove_closed_followers(shared));
         let (sender, events) = mpsc::channel(MAX_WAITING);
         let user = shared.command(|machine| {
             machine.inbox.followers.push((topic.to_owned(), sender));

@@ -14,7 +14,7 @@ use tracing::{debug, trace};
 use zstd::bulk::Compressor;
 
 use crate::{
-    base::{OnDrop, clock::far_off},
+    base::clock::far_off,
     hub::Hub,
     id::NodeId,
     proto::{
@@ -156,7 +156,7 @@ async fn finish_snapshot(mut stream: SendStream, hub: &Hub, peer: NodeId) {
     let set =
         |is_in_flight| hub.with(|core, now| core.set_snapshot_in_flight(peer, is_in_flight, now));
     set(true);
-    let _arrived = OnDrop::new(|| set(false));
+    let _arrived = scopeguard::guard((), |()| set(false));
     let _ = stream.stopped().await;
 }
 

@@ -14,7 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{Span, warn};
 
 use crate::{
-    base::{OnDrop, Tasks, logging},
+    base::{Tasks, logging},
     hub::Hub,
 };
 
@@ -49,7 +49,7 @@ impl PeerRuntime {
         let work = logging::guard_thread(move || run(&hub, &application, &stopped, started));
         let thread = thread::Builder::new().name("exosphere-peers".to_owned()).spawn(work)?;
         let ended = stop.clone().cancelled_owned();
-        let join = OnDrop::new(move || {
+        let join = scopeguard::guard((), move |()| {
             stop.cancel();
             let _ = thread.join(); // A panic of an essential task has failed the node already.
             tasks.cancel();

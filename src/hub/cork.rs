@@ -11,11 +11,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use scopeguard::ScopeGuard;
+
 use super::Hub;
-use crate::{
-    base::{OnDrop, clock},
-    id::NodeId,
-};
+use crate::{base::clock, id::NodeId};
 
 /// How long the operations of a push are held back at most. A handler that publishes at once takes microseconds.
 const CORK_FOR: Duration = Duration::from_millis(2);
@@ -54,9 +53,9 @@ impl PushCork {
 }
 
 /// Begins to hold back operations. Dropping the result sends them.
-fn begin(hub: &Hub, until: Instant) -> OnDrop<impl FnOnce()> {
+fn begin(hub: &Hub, until: Instant) -> ScopeGuard<(), impl FnOnce(())> {
     CORKED.set(Some((hub.id, until)));
-    OnDrop::new(|| {
+    scopeguard::guard((), |()| {
         CORKED.set(None);
         let _ = hub.try_change(|_, _| ()); // After an error, the node has failed already.
     })

@@ -257,7 +257,7 @@ impl CurrentCall {
         let set_open =
             |is_open| CALL.try_with(|call| call.transaction.is_open.set(is_open)).unwrap_or(());
         set_open(true);
-        let _closing = crate::base::OnDrop::new(|| set_open(false));
+        let _closing = scopeguard::guard((), |()| set_open(false));
         handler.await
     }
 }

@@ -32,7 +32,7 @@ use super::{
     gate::Template,
 };
 use crate::{
-    base::{OnDrop, clock, message_of},
+    base::{clock, message_of},
     id::TopicName,
     proto::{ChannelPart, Close, CloseCode, wire::rows::Rows},
 };
@@ -217,7 +217,7 @@ impl ClientLoader<'_> {
         let waiting =
             Arc::clone(states.waiting_by_topic.lock().entry(topic.clone()).or_insert_with(new));
         // The entry outlasts its last client for a moment, so that a steady trickle of clients is spaced, too.
-        let _leaving = OnDrop::new(|| {
+        let _leaving = scopeguard::guard((), |()| {
             let (hub, topic, waiting) = (Arc::clone(hub), topic.clone(), Arc::clone(&waiting));
             self.hub.tasks().spawn(Span::current(), async move {
                 sleep(LOAD_SPACING).await;

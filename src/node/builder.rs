@@ -20,6 +20,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use scopeguard::ScopeGuard;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, Span, info, info_span, warn};
 
@@ -459,7 +460,7 @@ impl Builder {
         start_services(&node, license_file, &span);
         begin_unless_failed(&node).await?;
         watch_for_failure(&node, span.clone());
-        stop.disarm();
+        ScopeGuard::into_inner(stop);
         span.in_scope(|| log_started(&node));
         Ok(node)
     }

@@ -8,12 +8,13 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::join};
+use scopeguard::ScopeGuard;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tracing::{Span, error, info, warn};
 
 use super::{Inner, Node, SHUTDOWN_STEP, redirect};
 use crate::{
-    base::{Failure, OnDrop, Tasks, clock, logging, system::process::StopSignals},
+    base::{Failure, Tasks, clock, logging, system::process::StopSignals},
     cluster::LONGEST_HAND_OVER,
     hub::HANDLER_TIME_LIMIT,
     proto::{Close, Core, MemberState, Pace, Roster, wire::channels::Envelope},
@@ -355,7 +356,7 @@ pub(super) fn watch_for_failure(node: &Node, span: Span) {
     let node = node.clone();
     let inner = std::sync::Arc::clone(&node.inner);
     // A runtime drops its tasks when it ends, but handles of the node may live on.
-    let orphaned = OnDrop::new(move || {
+    let orphaned = scopeguard::guard((), move |()| {
         if !inner.ended.is_cancelled() {
             inner
                 .hub
@@ -372,7 +373,7 @@ pub(super) fn watch_for_failure(node: &Node, span: Span) {
             failure = node.inner.hub.tasks().failed() => node.stop(failure).await,
             () = node.inner.ended.cancelled() => {}
         }
-        orphaned.disarm();
+        ScopeGuard::into_inner(orphaned);
     });
 }
 

@@ -8,12 +8,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use scopeguard::ScopeGuard;
 use tokio::time::timeout;
 use tracing::{Span, debug, info, warn};
 
 use super::{Node, StartError};
 use crate::{
-    base::{OnDrop, Tasks, clock, logging},
+    base::{Tasks, clock, logging},
     hub::{Hub, StoreWriter},
     id::NodeId,
     proto::Core,
@@ -150,6 +151,6 @@ pub(super) async fn update_grpc_health(node: &Node) {
 }
 
 /// Returns a guard that stops the tasks of a node whose start fails or is dropped.
-pub(super) fn cancel_on_drop(tasks: Tasks) -> OnDrop<impl FnOnce()> {
-    OnDrop::new(move || tasks.cancel())
+pub(super) fn cancel_on_drop(tasks: Tasks) -> ScopeGuard<(), impl FnOnce(())> {
+    scopeguard::guard((), move |()| tasks.cancel())
 }

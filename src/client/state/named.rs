@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::{Inner, Reducers, SharedState, follow, window::Window};
 use crate::{
-    base::{OnDrop, clock},
+    base::clock,
     client::{
         errors::{CallError, SubscribeError},
         handle::Client,
@@ -300,7 +300,7 @@ impl<S: Clone> LiveState<S> {
         inner.wake_task.notify_one();
         let record_version = |version| inner.record_answer(number, version);
         // Without a version, the change is taken back. This has no effect once a version is recorded.
-        let _take_back = OnDrop::new(|| record_version(None));
+        let _take_back = scopeguard::guard((), |()| record_version(None));
         let answer = self
             .channel
             .shared

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     api::session::ClusterHandle,
-    base::{OnDrop, clock},
+    base::clock,
     hub::{Hub, Incident},
     id::MessageId,
 };
@@ -47,7 +47,7 @@ pub(super) struct Chores<'a> {
 impl Chores<'_> {
     pub(super) async fn run(&self) -> Infallible {
         let warnings = self.hub.warnings();
-        let _ending = OnDrop::new(|| warnings.end(Incident::Database, FAILING));
+        let _ending = scopeguard::guard((), |()| warnings.end(Incident::Database, FAILING));
         let mut sweep_at = clock::now();
         let mut failing_since = None;
         loop {

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     api::handler::SqlFault,
-    base::{OnDrop, Tasks, clock},
+    base::{Tasks, clock},
 };
 
 /// When a spare goes back to the pool: after this time without use, or after this time in all, so that the pool can
@@ -123,7 +123,7 @@ impl Connections {
     pub(super) async fn keep_spares(&self, tasks: &Tasks) {
         self.tasks.get_or_init(|| tasks.clone());
         *self.spares.lock() = Some(Vec::new());
-        let _closing = OnDrop::new(|| *self.spares.lock() = None);
+        let _closing = scopeguard::guard((), |()| *self.spares.lock() = None);
         loop {
             sleep(CHECK_SPARES_EVERY).await;
             if let Some(spares) = self.spares.lock().as_mut() {

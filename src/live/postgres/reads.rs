@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     api::handler::{ErrorOrigin, SqlFault},
-    base::{OnDrop, clock},
+    base::clock,
     hub::CurrentCall,
     id::{Principal, TopicName},
     live::{
@@ -69,7 +69,7 @@ impl Database {
         let TransactionalCall { session, data, handler, .. } = query;
         let ReadShares { queries, users, .. } = &self.read_shares;
         let asked_at = clock::now();
-        let counting = OnDrop::new(|| {
+        let counting = scopeguard::guard((), |()| {
             CurrentCall::with_tally(|tally| tally.add_blocked(clock::now() - asked_at));
         });
         let turn =

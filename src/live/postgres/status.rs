@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::{base::OnDrop, report::RelayReport};
+use crate::report::RelayReport;
 
 /// For how long a relay may fail or lag without a warning. A restart of the database takes less.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ impl RelayStatus {
             *state = State::default();
         }
         state.role = Role::Active { counted_at: now };
-        OnDrop::new(|| {
+        scopeguard::guard((), |()| {
             let mut state = self.0.lock();
             if let Role::Active { .. } = state.role {
                 state.role = Role::Waiting;

@@ -6,8 +6,6 @@ use std::{collections::HashMap, hash::Hash, sync::Arc};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::base::OnDrop;
-
 /// The queues that have work, by their key. The limits of sessions and requests bound those.
 pub(super) struct Turns<K> {
     /// How many of a queue run at once.
@@ -28,7 +26,7 @@ impl<K: Clone + Eq + Hash + Send + Sync> Turns<K> {
     /// Waits for a turn in the queue of `key`. It lasts until the result is dropped.
     pub(super) async fn wait(&self, key: K) -> impl Send + use<'_, K> {
         let turns = self.enter(&key);
-        let leaving = OnDrop::new(move || self.leave(&key));
+        let leaving = scopeguard::guard((), move |()| self.leave(&key));
         (turns.acquire_owned().await, leaving)
     }
 

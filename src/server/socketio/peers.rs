@@ -10,6 +10,7 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use scopeguard::ScopeGuard;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tracing::Span;
@@ -24,7 +25,7 @@ use super::{
     polling::{PollId, PostError, Refused},
 };
 use crate::{
-    base::{OnDrop, Tasks, clock},
+    base::{Tasks, clock},
     hub::{Payload, connection::Transport},
     id::{NodeId, Principal, PushKey, Seq, SessionId},
     proto::Position,
@@ -267,10 +268,10 @@ impl Endpoint {
     ) -> Result<String, Refused> {
         let dropped = PeerRequest::Dropped { request: request.clone() };
         // If the poll is dropped before its response, the node that owns the connection must learn of it.
-        let abort = OnDrop::new(|| self.notify_peer(node, dropped));
+        let abort = scopeguard::guard((), |()| self.notify_peer(node, dropped));
         let poll = |from, ticket| PeerRequest::Poll { request, from, ticket };
         let answer = self.ask_for_answer(node, poll).await;
-        abort.disarm();
+        ScopeGuard::into_inner(abort);
         answer.map(|answer| answer.json)
     }
 
@@ -285,7 +286,8 @@ impl Endpoint {
         let ticket = Uuid::new_v4().as_u64_pair().0;
         let (sender, answer) = oneshot::channel();
         self.pending_requests.lock().insert(ticket, sender);
-        let _unregister = OnDrop::new(|| drop(self.pending_requests.lock().remove(&ticket)));
+        let _unregister =
+            scopeguard::guard((), |()| drop(self.pending_requests.lock().remove(&ticket)));
         self.ask_peer(node, peer_request(self.hub.id(), ticket)).await?;
         tokio::select! {
             biased;

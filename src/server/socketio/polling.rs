@@ -10,13 +10,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use scopeguard::ScopeGuard;
+
 use super::{
     Endpoint,
     connection::{ConnectionState, End, EngineConnection, EngineTransport},
     packet::{self, Parser, Sink as _},
 };
 use crate::{
-    base::{OnDrop, clock},
+    base::clock,
     id::NodeId,
     proto::{AttachmentKey, Mark},
     server::{signals::ResettableTimer, write_queue::Backlog},
@@ -111,7 +113,7 @@ impl EngineConnection {
             return Ok(last);
         }
         // A drop before the response means that the client aborted, and ends the connection.
-        let abort = OnDrop::new(|| {
+        let abort = scopeguard::guard((), |()| {
             if self.state.lock().is_parked {
                 self.end(End::Silent);
             }
@@ -127,7 +129,7 @@ impl EngineConnection {
             }
         })
         .await;
-        abort.disarm();
+        ScopeGuard::into_inner(abort);
         if let (Some(poll), Ok(answer)) = (poll, &answer) {
             LastAnswer::set(&mut self.state.lock().last_poll_answer, poll, answer);
         }
