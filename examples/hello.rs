@@ -3,7 +3,7 @@
 use std::io;
 
 use axum::{Router, response::Html, routing::get};
-use exosphere::{Node, live::*};
+use exosphere::live::*;
 use tracing_subscriber::filter::LevelFilter;
 
 const SAID: Event<String> = Event::new("said");

@@ -2,7 +2,7 @@
 //! address, its cluster and its metrics.
 
 use axum::{Router, response::Html, routing::get};
-use exosphere::{Node, live::*};
+use exosphere::live::*;
 use serde::{Deserialize, Serialize};
 
 #[derive(Deserialize)]

@@ -46,8 +46,6 @@ async fn guard(Path(room): Path<String>, user: Option<Principal>) -> Result<Allo
     }
 }
 
-use exosphere::{History, Rate};
-
 fn app() -> App {
     let room =
         Channel::new(guard).on("say", say).history(History::default()).rate(Rate::per_second(5));
@@ -57,7 +55,6 @@ fn app() -> App {
 use std::{env, error::Error};
 
 use axum::{Router, response::Html, routing::get};
-use exosphere::{Control, Node, Role};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -83,7 +80,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
 mod tests {
     use std::time::Duration;
 
-    use exosphere::sim::Cluster;
     use tokio::time::timeout;
 
     use super::*;
