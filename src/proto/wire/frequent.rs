@@ -3,9 +3,10 @@
 //! This reads only the forms that nodes usually write. It leaves any other to `frame.rs`, valid or not.
 
 use bytes::Bytes;
+use rmp::decode::{read_int, read_str_len};
 
 use super::{
-    encoded::{ARRAY, BYTES, TEXT},
+    encoded::{ARRAY, BYTES},
     frame::read_message,
     kind,
 };
@@ -15,9 +16,6 @@ use crate::{
 };
 
 const NIL: u8 = 0xc0;
-
-/// Begins a text in MessagePack, if its length follows in one byte.
-const LONG_TEXT: u8 = 0xd9;
 
 /// Returns the operation of a frame, if it has a usual form.
 pub(super) fn read_op(
@@ -81,23 +79,12 @@ impl<'a> Fields<'a> {
     }
 
     fn text(&mut self) -> Option<&'a str> {
-        let [len] = match self.take()? {
-            [marker @ TEXT..NIL] => [marker - TEXT],
-            [LONG_TEXT] => self.take()?,
-            _ => return None,
-        };
-        str::from_utf8(self.0.split_off(..usize::from(len))?).ok()
+        let len = read_str_len(&mut self.0).ok()?;
+        str::from_utf8(self.0.split_off(..len as usize)?).ok()
     }
 
     fn number(&mut self) -> Option<u64> {
-        Some(match self.take()? {
-            [small @ ..0x80] => small.into(),
-            [0xcc] => u8::from_be_bytes(self.take()?).into(),
-            [0xcd] => u16::from_be_bytes(self.take()?).into(),
-            [0xce] => u32::from_be_bytes(self.take()?).into(),
-            [0xcf] => u64::from_be_bytes(self.take()?),
-            _ => return None,
-        })
+        read_int(&mut self.0).ok()
     }
 
     /// Skips these bytes. Returns `None` if there are others.
