@@ -128,14 +128,10 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} no longer stores anything"
-      # Nodes warn 30 days before the end, unless a renewal follows. The second half is for earlier versions:
-      # they have no such warning, and stop reporting a licence once it has ended.
+      # Nodes warn 30 days before the end, unless a renewal follows.
       - alert: ExosphereLicenseEnds
         expr: >
           min by (job) (exosphere_license_expiry_timestamp_seconds and on (job, instance) exosphere_warnings{kind="license_ends"} > 0) - time()
-          or
-          max by (job) (last_over_time(exosphere_license_expiry_timestamp_seconds[30d])) - time() < 14 * 86400
-          unless on (job) last_over_time(exosphere_license_seats[30d])
         labels: { severity: warning }
         annotations:
           summary: "{{ if lt $value 0.0 }}the licence has reached its last day{{ else }}the licence ends in {{ $value | humanizeDuration }}{{ end }}"
@@ -167,4 +163,4 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} serves nobody, because peers of an earlier version count it as one too many"
+          summary: "{{ $labels.instance }} serves nobody, because its peers count it as one too many"

@@ -285,43 +285,12 @@ tests:
         eval_time: 5m
         exp_alerts:
           - exp_labels: { job: exosphere, instance: b, kind: license_excluded, severity: critical }
-            exp_annotations: { summary: "b serves nobody, because peers of an earlier version count it as one too many" }
+            exp_annotations: { summary: "b serves nobody, because its peers count it as one too many" }
       - alertname: ExosphereWarning
         eval_time: 5m
         exp_alerts:
           - exp_labels: { job: exosphere, instance: a, kind: license_unverified, severity: warning }
             exp_annotations: { summary: "a has the warning license_unverified: its log has the remedy" }
-
-  - name: an earlier version with a licence that ends in fourteen days and ten minutes
-    interval: 1m
-    input_series:
-      - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "1210200x30" }
-    alert_rule_test:
-      - { alertname: ExosphereLicenseEnds, eval_time: 5m }
-      - alertname: ExosphereLicenseEnds
-        eval_time: 20m
-        exp_alerts:
-          - exp_labels: { job: exosphere, severity: warning }
-            exp_annotations: { summary: "the licence ends in 13d 23h 50m 0s" }
-
-  - name: an earlier version that no longer reports its licence, because that has ended
-    interval: 1m
-    input_series:
-      - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "600x15 stale" }
-    alert_rule_test:
-      - alertname: ExosphereLicenseEnds
-        eval_time: 40m
-        exp_alerts:
-          - exp_labels: { job: exosphere, severity: warning }
-            exp_annotations: { summary: "the licence has reached its last day" }
-
-  - name: an earlier version with a licence that is renewed on one node
-    interval: 1m
-    input_series:
-      - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="a"}', values: "600x15 stale" }
-      - { series: 'exosphere_license_expiry_timestamp_seconds{job="exosphere", instance="b"}', values: "_x5 31536000x30" }
-    alert_rule_test:
-      - { alertname: ExosphereLicenseEnds, eval_time: 20m }
 
   - name: long histories, and later a backlog
     interval: 1m

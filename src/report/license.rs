@@ -48,7 +48,6 @@ pub struct LicenseReport {
     /// The customer who has the licence.
     pub customer: String,
     /// Its state now: `valid`, `grace`, `expired`, `not_yet` or `other_cluster`. It is in force in the first two.
-    /// Empty if the node is too old to report it.
     pub state: String,
     /// How many nodes may be active.
     pub max_nodes: u32,

@@ -29,7 +29,7 @@ pub(crate) struct MessageEntry {
     pub(crate) named_in_all: usize,
     /// The client's push that led to the message, if there is one.
     pub(crate) cause: Option<String>,
-    /// When the message was published, by the clock of its node. None if that node is too old to say.
+    /// When the message was published, by the clock of its node. None if a store of an early version has no time for it.
     pub(crate) published_ms: Option<u64>,
     /// When the node that answers stored the message, or restored it after a start.
     pub(crate) stored_ms: Option<u64>,

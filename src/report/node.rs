@@ -30,7 +30,7 @@ pub struct NodeReport {
     pub filters: Vec<FilterReport>,
     /// The filters that were removed, and can be put back.
     pub removed_filters: Vec<FilterReport>,
-    /// The settings that have no other place in this report. Empty if the node is too old to report them.
+    /// The settings that have no other place in this report.
     pub settings: Vec<SettingReport>,
     /// The limits of the node.
     pub limits: LimitsReport,

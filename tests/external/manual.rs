@@ -4,7 +4,6 @@
 #[doc = include_str!("../../docs/grpc.md")]
 #[doc = include_str!("../../docs/handlers.md")]
 #[doc = include_str!("../../docs/postgres.md")]
-#[doc = include_str!("../../docs/queries.md")]
 #[doc = include_str!("../../docs/shared-state.md")]
 #[doc = include_str!("../../docs/socket-io.md")]
 #[doc = include_str!("../../docs/typescript.md")]

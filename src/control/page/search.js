@@ -121,6 +121,6 @@ async function far(what, text, signal) {
  */
 async function users(text, signal) {
   const [listed, exact] = await Promise.all([far("users", text, signal), get(path("users", text), signal).catch(() => null)]);
-  if (!exact?.user || exact.user.sessions + exact.user.messages + exact.refusals.length + (exact.removals?.length ?? 0) === 0) return listed;
+  if (!exact?.user || exact.user.sessions + exact.user.messages + exact.refusals.length + exact.removals.length === 0) return listed;
   return [result("users", exact.user), ...listed.filter((it) => it.name !== text)];
 }

@@ -1,15 +1,14 @@
 // The script of the last release, which comes from git, and today's.
 
 import { execFileSync, spawnSync } from "node:child_process";
-import { mkdtempSync } from "node:fs";
+import { mkdtempSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import WebSocket from "ws";
 import { home } from "./processes.mjs";
 
-/** The commit of 0.2.2. */
-const RELEASED = "19532933";
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
+const RELEASED = readFileSync(join(ROOT, "tests/released/commit"), "utf8").trim();
 const SCRIPT = "src/server/script";
 
 export const CURRENT_SCRIPT = join(ROOT, SCRIPT);

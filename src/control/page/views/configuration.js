@@ -72,7 +72,7 @@ function differences(signal) {
  * @returns {Map<string, string>}
  */
 function comparable(told) {
-  const shared = (told.settings ?? []).filter((setting) => !OWN_SETTINGS.includes(setting.name));
+  const shared = told.settings.filter((setting) => !OWN_SETTINGS.includes(setting.name));
   return new Map([
     ["Filters", told.filters.map((filter) => `${filter.name} (${filter.pattern})`).join(", ") || "none"],
     ["Routes", told.routes.map((route) => `${route.template} (${route.handler ?? route.kind})`).join(", ") || "none"],
@@ -105,7 +105,7 @@ function readable({ name, values }) {
  */
 function settings(last) {
   const element = h("div", { class: "two" }, last);
-  const update = (told) => showOnce(element, told.settings ?? [], (/** @type {Setting[]} */ all) => {
+  const update = (told) => showOnce(element, told.settings, (/** @type {Setting[]} */ all) => {
     const panels = [...new Set(all.map((setting) => setting.group))].map((group) => {
       const it = panel(words(group), { note: "Set when the node starts" });
       fill(it.body, h("dl", { class: "facts" }, all.filter((setting) => setting.group === group).map(settingRow)));
@@ -170,7 +170,7 @@ function filters(scope) {
     act("Put back", "admin", () => put(path("filters", filter.name) + scope.query), { label: `Put back ${filter.name}`, done: `${filter.name} was put back`, then: () => again() }));
   const update = (told, turn) => {
     again = turn;
-    showOnce(it.body, [told.filters, told.removed_filters ?? []], ([now, removed]) => {
+    showOnce(it.body, [told.filters, told.removed_filters], ([now, removed]) => {
       if (now.length + removed.length === 0) return h("p", { class: "empty" }, "No filters.");
       const names = now.map((filter) => filter.name);
       const move = (n, by) => act(by < 0 ? "Up" : "Down", "admin", () => {

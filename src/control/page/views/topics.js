@@ -141,7 +141,6 @@ function rulesPanels() {
   ], (it) => it.key, { empty: "No scheduled message, and no exclusive subscription." });
   const update = (told) => {
     const own = told.limits;
-    if (own === undefined) return; // Behind a load balancer, an older node may answer.
     showOnce(limits.body, {
       "At most": `${plural(own.messages, "message")}, ${bytes(own.bytes)}`,
       "Unread messages": `kept for ${duration(own.unread_for_ms)}`,

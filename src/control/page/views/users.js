@@ -10,7 +10,7 @@ import { verdictBox } from "./messages.js";
 /**
  * @typedef {{ name: string, topic: string, sessions: number, connected: number, messages: number, history_messages: number }} User
  * @typedef {{ session: any, memberships: { topic: string, pending: number, left: boolean }[] }} Device
- * @typedef {{ user: User, devices: Device[], expired_sessions?: string[], refusals: any[], removals: any[],
+ * @typedef {{ user: User, devices: Device[], expired_sessions: string[], refusals: any[], removals: any[],
  *   unanswered: string[] }} Details
  */
 
@@ -68,7 +68,7 @@ export function user({ signal, id: name, search, leave }) {
     lists.devices.update(rows);
     lists.channels.update(channelsOf(told));
     lists.refusals.update(told.refusals.map((it, key) => ({ ...it, key })).reverse());
-    lists.removals.update((told.removals ?? []).map((it, key) => ({ ...it, key })));
+    lists.removals.update(told.removals.map((it, key) => ({ ...it, key })));
     lists.inbox.update(page.items);
     turn.update(page, "message");
     inbox.notice(kept === 0 ? "The application keeps no inbox. A message reaches only the devices that subscribe to @me when it is sent." : null);
@@ -168,7 +168,7 @@ function deliveryPanel(signal, name, message) {
     /** @type {Details} */
     const told = await get(path("users", name), signal);
     const verdicts = [];
-    const expired = told.expired_sessions ?? [];
+    const expired = told.expired_sessions;
     for (const session of [...told.devices.map((it) => it.session.id), ...expired].slice(0, EXPLAINED)) {
       const { verdict, cause, sentence, topic } = await get(path("explain") + query({ message, session }), signal);
       const refusal = told.refusals.filter((it) => it.action === "refused" && it.topic === topic).at(-1);
