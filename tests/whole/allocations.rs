@@ -7,7 +7,8 @@ use std::{
     alloc::{GlobalAlloc, Layout, System},
     cell::Cell,
     net::{SocketAddr, TcpListener, TcpStream},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, mpsc},
+    thread,
     time::Duration,
 };
 
@@ -27,7 +28,8 @@ const MESSAGES: u64 = 1_000;
 
 /// Returns how often a node allocates for each message that `talk` sends to its room.
 ///
-/// The node has one thread, and its clients another. Timers allocate too, so the median counts.
+/// The node has one thread, and its clients another. Its clock stands still, so its timers add nothing, however slow the
+/// machine is. Buffers grow now and then, so the median counts.
 async fn allocations(builder: Builder, talk: fn(SocketAddr)) -> u64 {
     let counts = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&counts);
@@ -45,8 +47,15 @@ async fn allocations(builder: Builder, talk: fn(SocketAddr)) -> u64 {
     spawn(async move { serving.listen(listener).unwrap().await.unwrap() });
 
     // The sockets have no timeouts: a read with one fails if the process is stopped and continued.
-    let talking = tokio::task::spawn_blocking(move || talk(addr));
-    tokio::time::timeout(Duration::from_secs(120), talking).await.unwrap().unwrap();
+    let (done, is_done) = mpsc::channel();
+    #[expect(clippy::disallowed_methods, reason = "the test must not wait for clients that hang")]
+    thread::spawn(move || {
+        talk(addr);
+        done.send(())
+    });
+    // Tokio does not advance a paused clock while a blocking task runs.
+    let waiting = move || is_done.recv_timeout(Duration::from_secs(120));
+    tokio::task::spawn_blocking(waiting).await.unwrap().expect("the clients finish");
     node.shutdown().await;
 
     let mut counts = counts.lock().unwrap();
@@ -54,7 +63,7 @@ async fn allocations(builder: Builder, talk: fn(SocketAddr)) -> u64 {
     counts[counts.len() / 2]
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_message_to_a_room_of_two_allocates_little() {
     let talk = |addr: SocketAddr| {
         let mut clients = Vec::new();
@@ -75,7 +84,7 @@ async fn a_message_to_a_room_of_two_allocates_little() {
     assert!((1..=8).contains(&median), "a message has {median} allocations");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_push_whose_access_is_remembered_allocates_little() {
     let talk = |addr: SocketAddr| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
