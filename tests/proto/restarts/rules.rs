@@ -83,7 +83,8 @@ impl World {
             self.published["/chat"].len() > self.plan.history / 2,
         );
         check("session", "/chat", &self.by_session, 0, false);
-        let is_calm = !self.plan.has_cuts && !self.plan.has_pauses && !self.plan.has_untimed_messages;
+        let is_calm =
+            !self.plan.has_cuts && !self.plan.has_pauses && !self.plan.has_untimed_messages;
         // A reader that dies may not have reported its last messages. Two nodes may deliver different twins.
         let distinct = self.by_token.numbers.iter().collect::<BTreeSet<_>>().len();
         if is_calm && self.by_token.numbers.len() > distinct * 3 / 2 + 4 {

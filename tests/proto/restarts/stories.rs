@@ -60,7 +60,16 @@ fn a_join_that_has_overtaken_its_session_outlasts_restarts() {
     let mut node = Node::new();
     let epoch = Epoch::default();
     let from = Position::new();
-    node.receive(ABSENT, Op::Joined { session: SESSION, epoch, topic: topic("/a"), from, choice: Default::default() });
+    node.receive(
+        ABSENT,
+        Op::Joined {
+            session: SESSION,
+            epoch,
+            topic: topic("/a"),
+            from,
+            choice: Default::default(),
+        },
+    );
     node.restart();
     node.restart();
     node.receive_session();
@@ -157,7 +166,15 @@ impl Node {
     }
 
     fn receive_push(&mut self, key: PushKey) {
-        self.receive(OWNER, Op::Accepted { session: SESSION, key, message: "call".into(), facts: Default::default() });
+        self.receive(
+            OWNER,
+            Op::Accepted {
+                session: SESSION,
+                key,
+                message: "call".into(),
+                facts: Default::default(),
+            },
+        );
     }
 
     /// Receives the next operation of `origin`, on the link to `OWNER`.
