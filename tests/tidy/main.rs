@@ -116,6 +116,8 @@ fn modules_import_only_from_lower_layers() {
         ("src/hub/x.rs", "use crate::{proto::{Op, Seq}, node};\n"),
         ("src/hub/x.rs", "use crate::*;\n"),
         ("src/hub/x.rs", "use crate::{self as root};\n"),
+        ("src/hub.rs", "#[doc(no_inline)]\npub use crate::node::Node;\n"),
+        ("src/live.rs", "use crate::node::Node;\n"),
         ("src/novelty.rs", ""),
     ] {
         assert_broken(rule, path, text);

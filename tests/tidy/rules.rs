@@ -22,7 +22,10 @@ pub(crate) fn imports_against_the_flow(
     let Some(own) = layer_of(part) else {
         return Some(format!("`{part}` is missing from the table of layers"));
     };
-    let code = with_absolute_paths(file);
+    let mut code = with_absolute_paths(file);
+    if file.path.ends_with("src/live.rs") {
+        code = without_names_for_users(&code);
+    }
     let names = code.split("crate::").skip(1).flat_map(parts_named);
     let mut used = names.map(|name| match layer_of(name) {
         Some(_) => name,
@@ -31,6 +34,12 @@ pub(crate) fn imports_against_the_flow(
     let wrong =
         used.find(|&used| used != part && layer_of(used).is_none_or(|layer| layer >= own))?;
     Some(format!("`{part}` may not use `{wrong}`"))
+}
+
+/// Leaves out the re-exports by which `live::*` gives programs the names of all layers.
+fn without_names_for_users(code: &str) -> String {
+    let statements = code.split_inclusive(';');
+    statements.filter(|statement| !statement.contains("#[doc(no_inline)]\npub use ")).collect()
 }
 
 /// Returns the module from which `lib.rs` re-exports a name.
