@@ -8,7 +8,12 @@ mod bridges;
 mod builder;
 mod drain;
 mod events;
+#[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only Tower Control asks why"))]
 mod explain;
+#[cfg_attr(
+    not(feature = "control"),
+    allow(dead_code, reason = "only Tower Control asks for details")
+)]
 mod inspect;
 mod jobs;
 mod licensing;

@@ -2,6 +2,7 @@
 //!
 //! Ids, names and addresses are text here. Times are milliseconds since the Unix epoch. Durations are in
 //! milliseconds unless their name says otherwise. Later versions only add fields.
+#![cfg_attr(not(feature = "control"), allow(dead_code, reason = "most are for Tower Control"))]
 
 mod call;
 mod cluster;

@@ -1,4 +1,5 @@
 //! Shared state: clients load a topic's state from the application, and follow its numbered changes.
+#![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` loads states"))]
 
 mod list;
 

@@ -177,6 +177,7 @@ impl SharedStateLoader {
 }
 
 /// Checks the interval at which a version is loaded. The error says which values are valid.
+#[cfg(feature = "live")]
 pub(crate) fn check_interval(every: Duration) -> Result<(), String> {
     if !(LOAD_SPACING..=Duration::from_hours(24)).contains(&every) {
         return Err("the interval must be between 200 ms and 1 day".to_owned());

@@ -113,10 +113,8 @@ async fn channels_share_one_session_and_each_has_its_own_route_and_guard() {
             ("@user/bob", "begins with /"),
         ] {
             let refused = ana.subscribe(name).await.unwrap_err();
-            assert!(
-                matches!(&refused, SubscribeError::Refused { reason } if reason.contains(why)),
-                "{refused}"
-            );
+            assert_eq!(refused.code(), Some("refused"), "{refused}");
+            assert!(refused.to_string().contains(why), "{refused}");
         }
         let refused = watched.push("no").await.unwrap_err();
         assert!(

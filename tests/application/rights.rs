@@ -103,6 +103,7 @@ async fn start(place: &Place, projects_of_bob: &str) -> (Database, Node, SocketA
 async fn refusal(client: &Client, name: &str) -> String {
     match client.subscribe(name).await {
         Err(SubscribeError::Refused { reason }) => reason,
+        Err(SubscribeError::Denied(why)) if !why.is_temporary() => why.reason().to_owned(),
         other => panic!("{name}: {other:?}"),
     }
 }

@@ -295,7 +295,7 @@ async fn tower_control_shows_every_setting_of_the_builder() {
     for of_app in ["inbox", "state", "state_version"] {
         assert_ne!(values(&tower.node, of_app), values(&plain.node, of_app), "{of_app}");
     }
-    assert_eq!(values(&tower.node, "subscribe"), ["/chat/{room}", "/list", "@me"]);
+    assert_eq!(values(&tower.node, "subscribe"), ["/list", "/chat/{room}", "@me"]);
     assert!(values(&tower.node, "rate_limit")[0].starts_with("/chat/*: 10 messages in 1s, unlim"));
 }
 

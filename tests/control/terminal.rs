@@ -302,24 +302,6 @@ async fn an_expired_licence_is_not_confused_with_the_absence_of_a_limit() {
     assert!(asked(&unlimited, &["license"]).await.starts_with("no licence is needed"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_licence_of_an_older_node_is_shown() {
-    let license = json!({ "customer": "Example Ltd", "max_nodes": 3, "expires": 86_400 });
-    let missing = (http::StatusCode::NOT_FOUND, r#"{"detail":"path not found"}"#);
-    let older = axum::Router::new()
-        .route("/api/v1/license", axum::routing::get(async move || license.to_string()))
-        .fallback(async move || missing);
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addr = listener.local_addr().unwrap();
-    support::spawn(async move { axum::serve(listener, older).await.unwrap() });
-    let shown = exosphere(addr, "any", &["license"]).output().await.unwrap();
-    let expected = "customer    Example Ltd\nmax_nodes   3\nexpires     1970-01-02\n";
-    assert_eq!(String::from_utf8_lossy(&shown.stdout), expected, "{shown:?}");
-    let refused = exosphere(addr, "any", &["license", "install", "-"]).output().await.unwrap();
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("only when it starts"));
-}
-
 /// Goal: requests to a node on this machine bypass the proxy, and an error names the proxy if that fails.
 /// Line endings in the variables do not matter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -46,7 +46,6 @@ impl Access {
     }
 
     /// Returns which rows the load of a [list](crate::Versioned::list) must return.
-    #[cfg(feature = "live")]
     pub(crate) fn rows(&self) -> Rows {
         self.rows
     }

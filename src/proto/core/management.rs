@@ -213,6 +213,7 @@ impl Core {
     }
 
     /// Returns the id of a session's latest recheck. `None` before the first.
+    #[cfg(feature = "node")]
     pub(crate) fn latest_recheck(&self, session: SessionId) -> Option<MessageId> {
         self.replica.attributes(session)?.latest_recheck()
     }

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use super::Core;
 #[cfg(feature = "node")]
-use crate::proto::{
-    Position, RecordKey, Search, Stage, replication::sync_state::startup::StartupFacts,
-};
+use crate::proto::{Position, Search, Stage, replication::sync_state::startup::StartupFacts};
 use crate::{
     id::MessageId,
-    proto::replication::sync_state::{Awaited, Freshness},
+    proto::{
+        RecordKey,
+        replication::sync_state::{Awaited, Freshness},
+    },
 };
 
 impl Core {

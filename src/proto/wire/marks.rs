@@ -131,6 +131,7 @@ impl Attributes {
     }
 
     /// Returns what [`SessionFlag::Rechecked`] says, if it is set.
+    #[cfg(any(test, feature = "node"))]
     pub(in crate::proto) fn latest_recheck(&self) -> Option<MessageId> {
         self.parse_text(SessionFlag::RECHECKED)
     }

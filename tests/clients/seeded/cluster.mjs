@@ -571,7 +571,7 @@ export class Cluster {
       return outcome;
     };
     if (this.missing.has(name)) return refuse(MISSING.error, MISSING);
-    if (name === "/live") return refuse("this is the path of the connection: use the client itself", { joined: true });
+    if (name === "/live") return refuse("this is the path of the connection: use the client itself", { code: "refused", joined: true });
     if (topic === "@user/") return refuse("only a client that has signed in has a user");
     if (this.#identify(session.request) === undefined) return refuse("401 Unauthorized", { renew: true });
     if (this.#isFailing(topic) && name !== "@me") return refuse("try again", { again: true, ...this.#coded(topic, { code: UNAVAILABLE.code }) });

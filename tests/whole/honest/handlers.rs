@@ -39,6 +39,7 @@ async fn two(dice: Dice) -> (Arc<Cluster>, Client, client::Channel) {
         starting.await.unwrap();
     }
     until("the nodes meet", 10 * SECOND, || cluster.differs().is_none()).await;
+    until("the first is ready", 10 * SECOND, || is_ready(&cluster.node(0))).await;
     let dialed = Arc::clone(&cluster);
     let dial = move |_port: u16| {
         let machine = (0..2).filter_map(|it| dialed.machine(it)).find(|it| is_ready(&it.node));

@@ -58,7 +58,7 @@ await run(300_000, async () => {
     await assert.rejects(watched.push("no"), { name: "Refusal", message: "guests may only read" });
     await until(() => project.presence?.count === 2, TIMEOUT, () => JSON.stringify(project.presence));
     const refused = follow(guest, "/elsewhere");
-    await assert.rejects(refused.ready, /Builder::authorize/);
+    await assert.rejects(refused.ready, /no such channel/);
     assert.deepEqual([refused.state, watched.state, guest.state], ["refused", "subscribed", "connected"]);
     watched.unsubscribe();
     await until(() => project.presence?.count === 1, TIMEOUT, () => JSON.stringify(project.presence));
