@@ -56,7 +56,7 @@ pub(super) async fn start_with(
             .authorize("*", async |_| Ok(()))
             .history("/kept/*", history)
             .history("/brief/*", History { kept_for: BRIEF, ..history })
-            .mount(App::new().inbox(history))
+            .mount(App::new().at("/app").inbox(history)) // `/live` stays a room that publishes pushes.
     };
     cluster.try_start(machine, configure).await.unwrap();
 }
