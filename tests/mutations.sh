@@ -209,7 +209,7 @@ mutate 'a message is dropped without being counted' log/topic_log.rs \
 mutate 'what expired is counted as acknowledged' log/topic_log.rs \
   's/self\.lose_at\(0, Ending::Expired, ledger\)/self.lose_at(0, Ending::Acknowledged, ledger)/'
 mutate 'how a message ended is counted, but not remembered' log/topic_log.rs \
-  's/ledger\.end\(&entry, how\);//'
+  's/ledger\.end\(&entry, how\);/false;/'
 mutate 'a receipt is not told that its message is gone' core.rs \
   's/self\.watches\.handle_ended\(&mut self\.replica\);//' \
   a_node_reports_the_fate_of_a_message
@@ -269,7 +269,7 @@ mutate 'a key gets younger in a snapshot' log/published_keys.rs \
   's/self\.insert\(place, id, age, /self.insert(place, id, Duration::ZERO, /' \
   a_key_keeps_its_age_in_a_snapshot_without_its_message
 mutate 'each node publishes with a key of its own what is due' duties/schedules.rs \
-  's/self\.plan\.accepted, self\.plan\.turn\)/format_args!("{:p}", &self.plan), self.plan.turn)/'
+  's/self\.plan\.turn\)/std::ptr::from_ref(&self.plan).addr() as u64)/'
 mutate 'a snapshot does not say what is to be published' replication/snapshot.rs \
   's/replica\.records\(\)\.iter\(\)/replica.records().iter().take(0)/'
 mutate 'who joins a topic is not shown there' sessions/audience/changes.rs \
