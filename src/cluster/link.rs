@@ -132,7 +132,10 @@ pub(super) async fn greet(
     let have = local.hub.with_core_yielding(|core, _| core.replica().applied().clone()).await;
     let own = Hello::new(&local.cluster, local.key.id(), name, have, proof);
     let own = own.speaking(local.protocol);
-    let greeting = tokio::time::timeout(HELLO_TIMEOUT, exchange(&connection, &own)).await;
+    let addr = connection.remote_address();
+    let was_outdated = local.hub.join_status().reachability().is_outdated(addr);
+    let greeting = exchange(&connection, &own, was_outdated);
+    let greeting = tokio::time::timeout(HELLO_TIMEOUT, greeting).await;
     let greeting = greeting.map_or(Err(GreetError::Silent), |said| Ok(said?));
     let (control_out, control_in, hello) = greeting.inspect_err(|error| {
         if !matches!(error, GreetError::Link(LinkError::Connection(_))) {
@@ -153,13 +156,17 @@ pub(super) async fn greet(
 }
 
 /// Sends this node's greeting, and reads the peer's. Returns both control streams with the peer's greeting.
+///
+/// If the peer's address `was_outdated`, the peer must greet first. An old node that is greeted counts a new member,
+/// which the refusal then ends, at each attempt.
 async fn exchange(
     connection: &Connection,
     own: &Hello,
+    was_outdated: bool,
 ) -> Result<(SendStream, Frames, Hello), LinkError> {
     let mut control_out = lanes::open(connection, Lane::Control).await?;
-    for frame in lanes::encode_for_protocol(vec![Encoded::hello(own)], own.protocol) {
-        control_out.write_all(&frame.to_bytes()).await?;
+    if !was_outdated {
+        send_hello(&mut control_out, own).await?;
     }
     let mut stream = connection.accept_uni().await?;
     if read_code(&mut stream).await? != Some(lanes::code(Lane::Control)) {
@@ -167,7 +174,17 @@ async fn exchange(
     }
     let mut control_in = Frames::new(stream);
     let hello = control_in.hello().await?;
+    if was_outdated && !hello.is_outdated() {
+        send_hello(&mut control_out, own).await?;
+    }
     Ok((control_out, control_in, hello))
+}
+
+async fn send_hello(control_out: &mut SendStream, own: &Hello) -> Result<(), LinkError> {
+    for frame in lanes::encode_for_protocol(vec![Encoded::hello(own)], own.protocol) {
+        control_out.write_all(&frame.to_bytes()).await?;
+    }
+    Ok(())
 }
 
 /// Serves a connection to a peer until it closes: reads the peer's streams, answers its requests, and sends this node's
@@ -470,13 +487,7 @@ mod tests {
                 LONG_TIMEOUT,
             )
             .unwrap();
-            let endpoint = endpoint_settings.bind(([127, 0, 0, 1], 0).into()).unwrap();
-            let connection = endpoint.connect(to.addr(), SERVER_NAME).unwrap().await.unwrap();
-            let addr = endpoint.local_addr().unwrap();
-            let key = NodeKey::generate();
-            let proof = key.prove(&ChannelBinding::of(&connection, true));
-            let hello = Hello::new(CLUSTER, key.id(), addr, Position::new(), proof);
-            Peer { _endpoint: endpoint, connection, key, hello, open: Vec::new(), control: None }
+            Peer::connect(endpoint_settings.bind(([127, 0, 0, 1], 0).into()).unwrap(), to).await
         }
 
         /// Returns a connected peer that has exchanged greetings with the node.
@@ -494,7 +505,7 @@ mod tests {
 
     /// A peer that sends whatever a test wants.
     struct Peer {
-        _endpoint: Endpoint,
+        endpoint: Endpoint,
         connection: Connection,
         key: NodeKey,
         hello: Hello,
@@ -504,6 +515,15 @@ mod tests {
     }
 
     impl Peer {
+        async fn connect(endpoint: Endpoint, to: &Mesh) -> Self {
+            let connection = endpoint.connect(to.addr(), SERVER_NAME).unwrap().await.unwrap();
+            let addr = endpoint.local_addr().unwrap();
+            let key = NodeKey::generate();
+            let proof = key.prove(&ChannelBinding::of(&connection, true));
+            let hello = Hello::new(CLUSTER, key.id(), addr, Position::new(), proof);
+            Self { endpoint, connection, key, hello, open: Vec::new(), control: None }
+        }
+
         /// Sends these bytes at the beginning of a new stream, which stays open.
         async fn say(&mut self, lane: u8, bytes: &[u8]) {
             let Ok(mut stream) = self.connection.open_uni().await else {
@@ -630,6 +650,24 @@ mod tests {
         };
         timeout(TIMEOUT, explained).await.expect("the node says why it is not ready");
         assert_eq!(mesh.roster().borrow().members().len(), 1);
+
+        // With a greeting, the old node would count a member that dies at once, at each attempt.
+        let mut again = Peer::connect(peer.endpoint, &mesh).await;
+        let mut stream = again.connection.accept_uni().await.unwrap();
+        read_code(&mut stream).await.unwrap();
+        again.hello.revision = 1;
+        let hello = Encoded::hello(&again.hello).to_bytes();
+        again.say(CONTROL, &hello).await;
+        assert!(Frames::new(stream).hello().await.is_err());
+        assert_eq!(again.closed().await, Refusal::Outdated.code());
+
+        let mut upgraded = Peer::connect(again.endpoint, &mesh).await;
+        let hello = Encoded::hello(&upgraded.hello).to_bytes();
+        upgraded.say(CONTROL, &hello).await;
+        let mut stream = upgraded.connection.accept_uni().await.unwrap();
+        read_code(&mut stream).await.unwrap();
+        upgraded.control.insert(Frames::new(stream)).hello().await.unwrap();
+        sees(&mesh, 2).await;
     }
 
     #[tokio::test]

@@ -300,6 +300,11 @@ impl Reachability {
         addrs.copied().collect()
     }
 
+    /// Returns whether the last node at `addr` was too old for a link.
+    pub(crate) fn is_outdated(&self, addr: SocketAddr) -> bool {
+        self.causes.get(addr) == Some(Cause::Outdated)
+    }
+
     /// Returns how many peers have a link.
     pub(crate) fn linked(&self) -> usize {
         self.links.count
@@ -387,7 +392,7 @@ impl Reachability {
         strangers.map(|(node, addr)| {
             let fact =
                 format!("node {} sends beacons, and does not answer at {addr}", node.short());
-            (fact, Advice::Address)
+            (fact, if self.is_outdated(addr) { Advice::Upgrade } else { Advice::Address })
         })
     }
 
@@ -560,7 +565,13 @@ mod tests {
         reachability.handle_rejected(at(1), start);
         assert!(reachability.warnings(false, late)[0].1.contains("secret"));
         reachability.handle_outdated(at(1), start);
-        assert!(reachability.warnings(false, late)[0].1.contains("0.2.2"));
+        for second in 0..=WARN_AFTER_LOSS.as_secs() {
+            let now = start + Duration::from_secs(second);
+            reachability.handle_beacon(NodeId::from_bits(9), at(1), now);
+        }
+        let warnings = reachability.warnings(false, late);
+        assert!(warnings.iter().any(|(_, text)| text.contains("beacons")), "{warnings:?}");
+        assert!(warnings.iter().all(|(_, text)| text.contains("0.2.2")), "{warnings:?}");
 
         let mut reachability = Reachability::default();
         reachability.set_min_nodes(2, start);

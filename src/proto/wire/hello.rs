@@ -121,10 +121,15 @@ impl Hello {
         if theirs.node == self.node {
             return Err(Refusal::Oneself);
         }
-        if theirs.revision < Self::REVISION {
+        if theirs.is_outdated() {
             return Err(Refusal::Outdated);
         }
         self.protocol.agree(theirs.protocol)
+    }
+
+    /// Returns whether the sender is older than 0.2.2.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.revision < Self::REVISION
     }
 }
 
