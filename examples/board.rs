@@ -15,7 +15,7 @@ const NPM: &str = if cfg!(windows) { "npm.cmd" } else { "npm" };
 
 fn main() -> ExitCode {
     if let Err(why) = build_page() {
-        eprintln!("cannot build the page, which needs Node.js 20.19 or later and npm: {why}");
+        eprintln!("cannot build the page, which needs Node.js 26 or later and npm: {why}");
         return ExitCode::FAILURE;
     }
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/board/Cargo.toml");

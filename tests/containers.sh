@@ -72,7 +72,7 @@ make_images() {
     mkdir -p "$home/rust/toolchain"
     cp --archive "$(rustc --print sysroot)"/{bin,lib} "$home/rust/toolchain"
     printf '[source.crates-io]\nreplace-with = "own"\n[source.own]\ndirectory = "/crates"\n' >"$home/rust/config.toml"
-    podman build --quiet --tag docker.io/library/rust:1.95-trixie --file - "$home/rust" <<EOF
+    podman build --quiet --tag docker.io/library/rust:1.100-trixie --file - "$home/rust" <<EOF
 FROM docker.io/library/nginx:1.31
 ENV CARGO_HOME=/usr/local/cargo PATH=/usr/local/bin:/usr/bin
 COPY toolchain /usr/local

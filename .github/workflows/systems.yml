@@ -26,11 +26,11 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
         with:
-          node-version: 24
+          node-version: 26
       - name: Install Rust
         run: |
-          rustup toolchain install 1.95 --profile minimal --no-self-update
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --no-self-update
+          rustup default 1.100
       - name: Start hello twice, and kill the first
         run: bash .ci/readme hello
       - name: Start board twice, and kill the first

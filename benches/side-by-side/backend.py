@@ -4,8 +4,6 @@ All calls go to one of two nodes. Each message has a key and about 100 bytes, an
 messages go to 100 topics that nobody reads. The nodes and this program share the machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """The scenario in which each client subscribes to many channels."""
 
-from __future__ import annotations
-
 import contextlib
 import pathlib
 import subprocess

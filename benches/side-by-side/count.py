@@ -1,8 +1,6 @@
 #!/usr/bin/env python3
 """Counts the instructions, functions, allocations, system calls and wake-ups of one message in real nodes. See README.md."""
 
-from __future__ import annotations
-
 import argparse
 import collections
 import contextlib

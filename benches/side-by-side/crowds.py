@@ -1,7 +1,5 @@
 """Scenarios that need several load generators, or several clusters: crowds, a killed node, a deploy, and overload."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

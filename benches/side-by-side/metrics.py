@@ -1,7 +1,5 @@
 """Reads the metrics of exosphere's nodes, and uses their control API."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -15,7 +15,7 @@ lack() {
 node_packages() {
     local installed=node/node_modules/.package-lock.json
     if ! command -v npm >/dev/null; then
-        lack "Socket.IO, ws, killed nodes" "Node 20 or later and npm are not on the PATH"
+        lack "Socket.IO, ws, killed nodes" "Node 26 or later and npm are not on the PATH"
     elif [[ ! -e $installed || node/package-lock.json -nt $installed ]]; then
         npm ci --prefix node --no-fund --no-audit --ignore-scripts </dev/null >&2 && touch "$installed" ||
             lack "Socket.IO, ws, killed nodes" "npm ci failed"

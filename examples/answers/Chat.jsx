@@ -1,7 +1,6 @@
 // A chat with the AI SDK's `useChat` that reconnects, for the routes of `main.rs`.
 //
 // It needs the npm package `ai` 7.0.138 or later: older versions repeat the start of a resumed answer.
-// Install that with Node.js 22 or later, or npm chooses version 6.
 
 import { useChat } from "@ai-sdk/react";
 import { DefaultChatTransport } from "ai";

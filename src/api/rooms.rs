@@ -187,9 +187,8 @@ impl Rooms {
         let highest_in_room = room.last_number();
         let number_after = |last: u64| now.max(highest_in_room.max(last) + 1);
         let last =
-            self.last_issued_number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
-                Some(number_after(last))
-            });
+            self.last_issued_number
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(number_after(last)));
         number_after(last.unwrap_or_else(|last| last))
     }
 }

@@ -129,7 +129,7 @@ impl Connection {
     /// A request that writes, such as a POST, first waits for the rate limits. If the handler answers it, it counts as
     /// one message against them.
     pub(super) async fn request(&self, request: Request<Bytes>) -> Option<Response<Bytes>> {
-        let written_bytes = Some(request.body().len()).filter(|_| !request.method().is_safe());
+        let written_bytes = (!request.method().is_safe()).then_some(request.body().len());
         if written_bytes.is_some() {
             self.try_wait_for_rate(self.own.buckets, || self.subject()).await;
         }

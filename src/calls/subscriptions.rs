@@ -277,8 +277,7 @@ impl Connection {
         });
         let limiter = hub.gate().limiter();
         let new_topic_buckets =
-            Some(limiter.buckets_of(&topic, self.id(), self.session().principal()))
-                .filter(|_| !exists);
+            (!exists).then_some(limiter.buckets_of(&topic, self.id(), self.session().principal()));
         let admitted = if topic.starts_with(USERS) {
             self.check_rates(&topic, new_topic_buckets)?;
             self.confirm_user().await.map(|()| None)

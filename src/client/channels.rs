@@ -330,7 +330,9 @@ impl Channels {
                     Phase::Opening { buffered, .. },
                     FromNode::Message { .. } | FromNode::Gap { .. },
                 ) => {
-                    buffered.extend(Some(frame).filter(|_| buffered.len() < MAX_HELD));
+                    if buffered.len() < MAX_HELD {
+                        buffered.push(frame);
+                    }
                     return;
                 }
                 _ => {}

@@ -407,10 +407,7 @@ impl HttpResponse {
             .is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
         Self {
             status,
-            refusal: Some(body)
-                .filter(|_| is_from_node && is_json)
-                .and_then(read_refusal)
-                .map(Box::new),
+            refusal: (is_from_node && is_json).then_some(body).and_then(read_refusal).map(Box::new),
             location: location.and_then(|value| value.to_str().ok()).map(str::to_owned),
             body: String::from_utf8_lossy(body).into_owned(),
             is_from_node,

@@ -256,7 +256,7 @@ impl Emitted {
         let json = format!("[{}]", message.get());
         let attachments = self.payload.attachments.clone();
         let message = Payload { json, attachments }.into_message()?;
-        Some((key, message)).filter(|_| self.name == MESSAGE)
+        (self.name == MESSAGE).then_some((key, message))
     }
 
     /// Returns the event as a call to a channel of an `App`.

@@ -656,10 +656,9 @@ impl Intent {
 
     /// Returns whether the route's own guard must be asked.
     fn needs_route_guard(self) -> bool {
-        #[cfg(feature = "socketio")]
-        if self == Self::Move {
-            return false;
+        cfg_select! {
+            feature = "socketio" => self != Self::Move,
+            _ => true,
         }
-        true
     }
 }

@@ -25,7 +25,7 @@ pub(crate) const PAST: NodeId = NodeId::from_bits(0);
 
 /// A version vector: the next unseen operation of each origin. By default, nothing was seen.
 #[derive(Debug, Default, Eq, Hash, PartialEq)]
-pub struct Position(SmallVec<[(NodeId, Seq); 2]>); // Most topics have one or two origins.
+pub struct Position(SmallVec<(NodeId, Seq), 2>); // Most topics have one or two origins.
 
 impl Position {
     /// The most origins that a position from a peer or a client may name.
@@ -42,7 +42,7 @@ impl Position {
 
     /// Creates a position at which nothing was seen.
     pub const fn new() -> Self {
-        Self(SmallVec::new_const())
+        Self(SmallVec::new())
     }
 
     /// Records that everything of `origin` before `next` was seen. Never moves back. Returns
@@ -196,7 +196,7 @@ impl Position {
         let ascending = entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let positive = entries.iter().all(|&(_, next)| next > Seq::FIRST);
         (ascending && positive && entries.len() <= Self::MAX_ORIGINS)
-            .then(|| Self(SmallVec::from_slice(&entries)))
+            .then(|| Self(SmallVec::from(&entries[..])))
     }
 }
 
@@ -219,7 +219,7 @@ impl FromStr for Position {
 impl Clone for Position {
     /// A derived clone would round the capacity up.
     fn clone(&self) -> Self {
-        Self(SmallVec::from_slice(&self.0))
+        Self(SmallVec::from(&self.0[..]))
     }
 }
 

@@ -326,7 +326,6 @@ impl Server {
     /// Refuses a client if the node takes no more, or if a limit of sessions is reached.
     ///
     /// A stock Atmosphere client on a WebSocket is exempt from the first check.
-    #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     fn check_capacity(
         &self,
         negotiation: &Negotiation,

@@ -28,7 +28,6 @@ pub(crate) use super::request::history_terms::{MAX_MESSAGES, name_of};
 /// # Errors
 ///
 /// An error response that states the valid range.
-#[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
 pub(super) fn asked(parts: &Parts) -> Result<Option<usize>, Response<Body>> {
     let parameters = Parameters::new(&parts.uri, &parts.headers);
     if !parameters.has(name::HISTORY) {

@@ -161,7 +161,7 @@ async fn connect(
     });
     let permit = match admitted {
         Ok(permit) => permit,
-        Err(denial) => return Some(denial.close().clone()).filter(|_| denial.is_final()),
+        Err(denial) => return denial.is_final().then(|| denial.close().clone()),
     };
     let http_request = None;
     let attached = sim_node.hub.attach_after(

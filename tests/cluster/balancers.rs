@@ -7,7 +7,7 @@ use crate::support::{
     Client, Place, Stream, TIMEOUT, get, meet, post, publish, request, serve, spawn, until, within,
 };
 use exosphere::{Limits, Node, Pace, TlsFiles};
-use rustls::{ClientConfig, RootCertStore, crypto::ring::default_provider, pki_types::ServerName};
+use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -198,7 +198,9 @@ async fn a_tls_connection_beyond_the_limit_gets_a_503() {
 
     let mut roots = RootCertStore::empty();
     roots.add(made.cert.der().clone()).unwrap();
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    #[allow(deprecated, reason = "nodes use this provider")]
+    let provider = rustls::crypto::ring::default_provider();
+    let config = ClientConfig::builder_with_provider(Arc::new(provider));
     let config = config.with_safe_default_protocol_versions().unwrap();
     let config = Arc::new(config.with_root_certificates(roots).with_no_client_auth());
     let name = ServerName::try_from("localhost").unwrap();

@@ -61,7 +61,7 @@ impl Loaded {
         for (at, node) in nodes.iter().enumerate() {
             let (topic, counts) = (node.topic("/load").unwrap(), Arc::clone(&counts));
             spawn(async move {
-                for number in 0.. {
+                for number in 0..u64::MAX {
                     topic.publish(format!("[{at},{number}]")).await.unwrap();
                     counts.lock().unwrap().published[at] += 1;
                     tokio::time::sleep(Duration::from_millis(20)).await;

@@ -93,7 +93,7 @@ async fn forged_beacons_are_ignored_and_the_nodes_find_each_other() {
     let forging = spawn(async move {
         let mut dice = Dice(2);
         let mut buffer = [0; 2048];
-        for n in 0.. {
+        for n in 0..usize::MAX {
             let mut forged = dice.bytes(1 + n * 7 % 600);
             match n % 4 {
                 // The right magic, version and kind.

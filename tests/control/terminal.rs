@@ -12,9 +12,9 @@ use crate::support::{
     self, Chat, Client, Mark, Place, TIMEOUT, Tower, encoded, publish, reserved_addr, sees, until,
     within,
 };
-use exosphere::{Builder, Grant, License, SigningKey};
+use exosphere::{Builder, Control, Grant, License, Role, SigningKey, TlsFiles};
 use futures_util::future::join_all;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
     process::Command,
@@ -300,6 +300,34 @@ async fn an_expired_licence_is_not_confused_with_the_absence_of_a_limit() {
     assert_eq!(asked(&expired, &["license", "--json"]).await, "null\n");
     let unlimited = Tower::start(places[1].node()).await;
     assert!(asked(&unlimited, &["license"]).await.starts_with("no licence is needed"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_program_speaks_tls_and_trusts_only_its_authorities() {
+    let place = Place::new("terminal-tls");
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let key = place.dir().join("key.pem");
+    let certificate = place.dir().join("cert.pem");
+    support::write_private(&key, made.signing_key.serialize_pem().as_bytes());
+    std::fs::write(&certificate, made.cert.pem()).unwrap();
+    let token = Control::random_token();
+    let control = Control::new().token("ops", Role::Admin, &token);
+    let control = control.tls(TlsFiles::new(&certificate, key));
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap();
+    let node = place.node().start().await.unwrap();
+    support::spawn(async move { node.serve_control_listener(listener, control).await.unwrap() });
+    let ask = async |args: &[&str]| {
+        let mut command = exosphere(addr, "", args);
+        command.env("EXOSPHERE_URL", format!("https://{addr}")).env("EXOSPHERE_TOKEN", &token);
+        within(TIMEOUT, "the program ends", command.output()).await.unwrap()
+    };
+
+    let trusted = ask(&["--ca", certificate.to_str().unwrap(), "members"]).await;
+    let untrusted = ask(&["members"]).await;
+
+    assert!(trusted.status.success(), "{trusted:?}");
+    assert!(String::from_utf8_lossy(&untrusted.stderr).contains("certificate"), "{untrusted:?}");
 }
 
 /// Goal: requests to a node on this machine bypass the proxy, and an error names the proxy if that fails.

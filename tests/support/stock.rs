@@ -61,7 +61,7 @@ pub(crate) fn nats_server() -> PathBuf {
 
 /// Returns a Python that has the client of Socket.IO.
 pub(crate) fn python_with_socket_io() -> PathBuf {
-    installed("python-socketio-5.20.0", "python", "PYTHON_SOCKETIO")
+    installed("python-socketio-5.20.1", "python", "PYTHON_SOCKETIO")
 }
 
 /// Returns the folder with the Java client of Socket.IO.

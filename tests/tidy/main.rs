@@ -45,6 +45,7 @@ const TOP_LEVEL: &[&str] = &[
     ".gitattributes",
     ".github",
     ".gitignore",
+    ".python-version",
     ".rustfmt.toml",
     "CHANGELOG.md",
     "CONTRIBUTING.md",

@@ -161,7 +161,7 @@ async fn proxy(nodes: Vec<SocketAddr>, upgrades: Upgrades, lost_every: usize) ->
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = url(listener.local_addr().unwrap());
     spawn(async move {
-        for number in 1.. {
+        for number in 1..usize::MAX {
             let (client, _) = listener.accept().await.unwrap();
             let mut nodes = nodes.clone();
             let next = number % nodes.len();
@@ -290,7 +290,6 @@ struct Scripted(WebSocketStream<TcpStream>);
 
 impl Scripted {
     /// Accepts the next connection. Also returns the protocol version, session and position in its request.
-    #[expect(clippy::result_large_err, reason = "the library requires this signature")]
     async fn accept(listener: &TcpListener) -> (Self, [Option<String>; 3]) {
         let (stream, _) = within(TIMEOUT, "a connection", listener.accept()).await.unwrap();
         let mut told = [None, None, None];

@@ -332,7 +332,7 @@ async fn the_stock_client_renews_its_token_and_misses_nothing() {
     let urls: Vec<_> = shop.addresses.iter().map(|http| format!("http://{http}")).collect();
     let ana = shop.nodes[0].cluster().user("ana");
     let notify = async {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             ana.send(format!("{number}")).await.unwrap();
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

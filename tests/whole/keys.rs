@@ -192,9 +192,7 @@ impl Story {
             what.clone(),
         );
         self.now(|record| {
-            record
-                .steps
-                .check(expected == Some(id).filter(|_| !is_new), format!("one lifetime: {what}"))
+            record.steps.check(expected == (!is_new).then_some(id), format!("one lifetime: {what}"))
         });
         if is_new {
             self.record().messages.push(now);

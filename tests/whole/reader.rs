@@ -45,7 +45,7 @@ impl Reader {
         let reader = Arc::new(Self(Mutex::default()));
         let (reading, cluster) = (Arc::clone(&reader), Arc::clone(cluster));
         spawn(async move {
-            for at in machine.. {
+            for at in machine..usize::MAX {
                 let running = cluster.running();
                 reading.visit(&cluster, running[at % running.len()]).await;
                 tokio::time::sleep(PAUSE).await;

@@ -5,7 +5,7 @@
 # For your own application, leave out `--example notifications`, and copy `target/release/NAME`.
 # The build sees only your project's folder. So depend on exosphere by `git`, or by a `path` inside that folder.
 
-FROM rust:1.95-trixie AS build
+FROM rust:1.100-trixie AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \

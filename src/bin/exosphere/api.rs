@@ -10,6 +10,7 @@ use ureq::{
 };
 
 use crate::{
+    crypto,
     proxy::EnvProxy,
     show::plain,
     text_encoding::{Contents, decode, is_blank, repair_pem},
@@ -56,15 +57,16 @@ impl Api {
         let base = format!("{origin}{}", path.trim_end_matches('/'));
         let proxy = EnvProxy::of(&uri, |name| env::var(name).ok())?;
         let through = proxy.as_ref().map(|proxy| format!(" through {proxy}"));
-        let mut config = Agent::config_builder()
+        let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(crypto::provider());
+        if let Some(path) = ca {
+            tls = tls.root_certs(RootCerts::from(certificates(path)?));
+        }
+        let config = Agent::config_builder()
+            .tls_config(tls.build())
             .timeout_global(Some(TIMEOUT))
             .http_status_as_error(false)
             .proxy(proxy.map(|chosen| chosen.proxy))
             .user_agent(concat!("exosphere/", env!("CARGO_PKG_VERSION")));
-        if let Some(path) = ca {
-            let roots = RootCerts::from(certificates(path)?);
-            config = config.tls_config(TlsConfig::builder().root_certs(roots).build());
-        }
         Ok(Self {
             agent: config.build().into(),
             endpoint_label: format!("{origin}{}", through.unwrap_or_default()),

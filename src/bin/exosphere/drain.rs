@@ -125,7 +125,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}/?token=x", listener.local_addr().unwrap());
         thread::spawn(move || {
-            for turn in 0.. {
+            for turn in 0..usize::MAX {
                 let (stream, _) = listener.accept().unwrap();
                 let (mut reader, mut line, mut length) =
                     (BufReader::new(&stream), String::new(), 0);

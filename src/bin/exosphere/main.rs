@@ -14,6 +14,8 @@
 //! this machine.
 
 mod api;
+#[path = "../../base/crypto.rs"]
+mod crypto;
 #[path = "../../base/day.rs"]
 mod day;
 mod dismiss;

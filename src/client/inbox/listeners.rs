@@ -357,7 +357,7 @@ impl ReceiveQueue {
                 (Some(mark), None) => self.make_mark_confirmable(mark),
                 (None, _) => {}
             }
-            events.extend(Some(item.event).filter(|_| !item.is_stale));
+            events.extend((!item.is_stale).then_some(item.event));
         }
         self.unread_topics.rebuild(self.unread.iter().map(|item| &item.event));
         self.try_release_idle_marks();

@@ -274,7 +274,7 @@ impl<S: Clone, C> Follower<S, C> {
         let request = if self.is_stale() {
             let only_lacks_changes = self.staleness == Staleness::None;
             self.lateness.handle_load(only_lacks_changes.then_some(self.highest_version));
-            let known = Some(self.version).filter(|_| self.staleness != Staleness::Reset);
+            let known = (self.staleness != Staleness::Reset).then_some(self.version);
             Request { known, rows: Rows { first, ..Rows::newest(WINDOW_ROWS) } }
         } else {
             Request {

@@ -54,7 +54,7 @@ impl Broadcasters {
         let topic = node.topic(id).map_err(|_| missing())?;
         let is_there = node.topic_report(topic.name()).is_some() || is_served(node, id);
         let is_destroyed = self.destroyed(node).contains(topic.name());
-        Some(topic).filter(|_| is_there && !is_destroyed).ok_or_else(missing)
+        if is_there && !is_destroyed { Ok(topic) } else { Err(missing()) }
     }
 
     /// Removes all sessions from a topic, on every node. The topic stays open: the next client that

@@ -78,7 +78,7 @@ impl Line {
     pub(super) async fn run(&self) {
         let mut queue = self.queue.lock().await;
         let mut failed_at = None;
-        for generation in 1.. {
+        for generation in 1..u64::MAX {
             let mut open = self.open().await;
             if failed_at.is_some() {
                 self.connections.handle_reconnected();

@@ -58,7 +58,7 @@ pub(in crate::proto) struct Attachment {
     /// The claim that this node has made for this attachment.
     pub(in crate::proto) evidence: ConnectionClaim,
     /// Most clients read one topic.
-    readers: SmallVec<[Reader; 1]>,
+    readers: SmallVec<Reader, 1>,
     pub(in crate::proto) outcomes: OutcomeReader,
     /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
     next_reader_index: usize,
@@ -83,7 +83,7 @@ pub(in crate::proto) struct Attachment {
     /// True if fleeting messages stay in their queue, because too many are in flight to the client.
     pub(in crate::proto) holds_fleeting: bool,
     /// The stored pushes that are still to be acknowledged to the client.
-    pub(in crate::proto) acknowledged: SmallVec<[StoredPush; 1]>,
+    pub(in crate::proto) acknowledged: SmallVec<StoredPush, 1>,
     /// True if the client has posted anything since its stream last asked.
     pub(in crate::proto) has_posted: bool,
     /// See [`Batch::shows_life`].

@@ -113,7 +113,9 @@ impl<V> Page<V> {
         self.occupied_bits &= !(1 << offset);
         // A message of a history outlasts its neighbours.
         if self.values.len() * 8 <= self.values.capacity() {
-            self.values = self.values.drain(..).collect();
+            #[expect(clippy::drain_collect, reason = "the new allocation is the purpose")]
+            let smaller = self.values.drain(..).collect();
+            self.values = smaller;
         }
     }
 

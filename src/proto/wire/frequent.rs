@@ -112,7 +112,7 @@ mod tests {
         let key = PushKey::question(u64::MAX, number);
         let message = Message::text("text");
         let topic = TopicName::parse(topic).unwrap();
-        let cause = Some(Cause::new(session, key.clone(), number as u32)).filter(|_| number > 1);
+        let cause = (number > 1).then(|| Cause::new(session, key.clone(), number as u32));
         let event = Time::from_bits(number).stamp(message.clone());
         [
             Op::Accepted {

@@ -81,7 +81,6 @@ impl Server {
     }
 
     /// Accepts a probe's WebSocket and closes it, which proves to the client that WebSockets reach this node.
-    #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     pub(super) fn answer_socket_probe(&self, parts: &Parts, upgrade: Option<OnUpgrade>) -> Answer {
         let response = websocket::accept(parts)?;
         let upgrade = upgrade.ok_or_else(responses::not_a_websocket)?;

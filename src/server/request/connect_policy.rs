@@ -177,7 +177,6 @@ impl ConnectPolicy {
     }
 
     /// Checks that a request is unambiguous, and that the node serves the host that it names.
-    #[expect(clippy::result_large_err, reason = "it is the response, one for each request")]
     pub(in crate::server) fn check(
         &self,
         request: &Parts,

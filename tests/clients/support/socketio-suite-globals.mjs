@@ -1,6 +1,6 @@
 // Provides what the official test suites of Engine.IO and Socket.IO expect to be global, except `fetch`, which Node has.
 
-import chai from "chai";
+import * as chai from "chai";
 import { WebSocket } from "ws";
 
 chai.use(({ Assertion }) => {

@@ -383,7 +383,7 @@ impl Record {
         let what = format!("device {device} reads the pages of {topic}: {texts:?}");
         self.count("pages").step(what.clone());
         self.check(may, &format!("rights: {what}"));
-        self.readings[index].older = Some(texts).filter(|_| self.readings[index].is_open);
+        self.readings[index].older = self.readings[index].is_open.then_some(texts);
     }
 
     /// Histories keep everything, so a gap is false, unless the device's position may be from the other side of a partition.

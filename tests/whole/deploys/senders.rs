@@ -86,7 +86,6 @@ impl Site {
             .route("/room/{name}", handler)
     }
 
-    #[expect(clippy::result_large_err, reason = "`authenticate` returns this")]
     fn authenticate(&self, request: &Parts) -> Result<Option<Principal>, Response<Bytes>> {
         let is_locked = self.state().is_room_locked && request.uri.path() == ROOM;
         match request.headers.get("user").filter(|_| !is_locked) {

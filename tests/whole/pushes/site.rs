@@ -75,7 +75,6 @@ pub(super) fn start(
 }
 
 /// A token is the number of a device's sign-in, and the milliseconds at which it expires.
-#[expect(clippy::result_large_err, reason = "`authenticate` returns this")]
 fn sign_in(record: &SharedRecord, request: &Parts) -> Result<Option<Principal>, Response<Bytes>> {
     let (visit, until) = request.headers["token"].to_str().unwrap().split_once(' ').unwrap();
     let mut record = record.lock();

@@ -151,8 +151,7 @@ fn under_restarts_no_loss_is_silent_and_no_gap_is_false() {
                     let (id, store) = running.remove(at);
                     let store = cluster.kill(id, store);
                     cluster.pass(dice.below(6) as u64);
-                    cluster
-                        .start_on(step, Some(store).filter(|_| seed % 2 == 0).unwrap_or_default());
+                    cluster.start_on(step, if seed % 2 == 0 { store } else { Default::default() });
                     running.push((step, cluster.store(step)));
                     cluster.pass(1);
                 }
