@@ -287,7 +287,7 @@ mutate 'a fence waits for no answer' pushing/fence.rs \
   's/peers\.liveness\.live\(\)\.map/peers.liveness.live().take(0).map/' \
   a_push_runs_once_if_its_client_returns_elsewhere_during_the_adoption
 mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
-  's/self\.backlogs\.iter\(\)\.any\(has_more\)/self.backlogs.iter().take(0).any(has_more)/' \
+  's/ \|\| self\.lacks_any_backlog\(liveness, replica\) \{/ {/' \
   a_node_that_returns_begins_no_push_that_its_peers_have_handled
 mutate 'a session expires on a node that catches up' core/sweep.rs \
   's/self\.raise_fence_if_in_doubt\(session, now\);//' \
