@@ -25,8 +25,7 @@ pub(crate) fn program(name: &str) -> PathBuf {
 /// Builds a target of a kind, and returns the folder of the profile.
 fn built(kind: &str, name: &str) -> PathBuf {
     static BUILT: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    let test = env::current_exe().unwrap();
-    let profile = test.ancestors().nth(2).expect("tests are in target/<profile>/deps");
+    let profile = profile_folder();
     // `tests/all.sh` builds everything first, and then starts a process for each test.
     if env::var_os("EXAMPLES_ARE_BUILT").is_none() {
         let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
@@ -37,7 +36,13 @@ fn built(kind: &str, name: &str) -> PathBuf {
             built.insert(name.to_owned());
         }
     }
-    profile.to_owned()
+    profile
+}
+
+/// Returns `target/PROFILE`, for the profile of this test.
+pub(crate) fn profile_folder() -> PathBuf {
+    let test = env::current_exe().unwrap();
+    test.ancestors().nth(5).expect("tests are in PROFILE/build/PACKAGE/HASH/out").to_owned()
 }
 
 /// Returns the command that builds an example as this test was built, so that the library is not compiled again.

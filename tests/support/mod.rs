@@ -39,7 +39,7 @@ pub(crate) use {
     broker::Broker,
     chat::{Chat, Mark, Stamp},
     client::{Client, Publisher, RawSocket, Received, frame},
-    examples::{example, program},
+    examples::{example, profile_folder, program},
     handlers::{publish, shout, signed},
     http::{Answer, get, post, request},
     log::Log,

@@ -10,11 +10,21 @@ use serde_json::Value;
 
 const MISTAKES: &str = "tests/application/live/mistakes.rs";
 
-/// Returns the builds of the library next to this test, the newest first. Some may lack the feature `live`.
-fn libraries(folder: &Path) -> Vec<PathBuf> {
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let mut found: Vec<_> = files
-        .filter(|path| path.extension().is_some_and(|extension| extension == "rlib"))
+fn entries(folder: PathBuf) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path())
+}
+
+/// Returns the folders into which cargo has compiled the packages of this test's profile.
+fn outputs() -> impl Iterator<Item = PathBuf> {
+    let packages = entries(crate::support::profile_folder().join("build"));
+    packages.flat_map(entries).map(|build| build.join("out"))
+}
+
+/// Returns the builds of the library, the newest first. Some may lack the feature `live`.
+fn libraries() -> Vec<PathBuf> {
+    let mut found: Vec<_> = outputs()
+        .flat_map(entries)
+        .filter(|path| path.extension().is_some_and(|extension| extension == "rmeta"))
         .filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("libexosphere-"))
         .collect();
     found.sort_by_key(|path| std::cmp::Reverse(path.metadata().unwrap().modified().unwrap()));
@@ -33,7 +43,7 @@ fn errors(library: &Path) -> Vec<(usize, String)> {
             "--emit=metadata",
             "--error-format=json",
         ])
-        .arg(format!("-Ldependency={}", library.parent().unwrap().display()))
+        .args(outputs().map(|folder| format!("-Ldependency={}", folder.display())))
         .arg(format!("--extern=exosphere={}", library.display()))
         .arg(format!("--out-dir={}", output.path().display()))
         .output()
@@ -59,7 +69,7 @@ fn each_usual_mistake_gives_one_error_that_names_its_cause() {
         .filter_map(|(next, line)| Some((next, line.trim().strip_prefix("// error: ")?)))
         .collect();
 
-    let builds = libraries(env::current_exe().unwrap().parent().unwrap());
+    let builds = libraries();
     let mut results = builds.iter().map(|library| errors(library));
     let is_usable = |errors: &Vec<(usize, String)>| {
         errors.iter().all(|(line, _)| *line >= expected[0].0)
