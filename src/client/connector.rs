@@ -243,7 +243,7 @@ impl Header {
         let text = text.map_err(|what| {
             io::Error::other(format!("the function for the header {:?} {what}", self.name))
         })?;
-        let mut value = HeaderValue::try_from(text).map_err(|_| {
+        let mut value = HeaderValue::from_bytes(text.as_bytes()).map_err(|_| {
             io::Error::other(format!("the value of the header {:?} is invalid", self.name))
         })?;
         value.set_sensitive(true);
@@ -296,7 +296,9 @@ impl Connector {
             let name = HeaderName::try_from(&header.name).map_err(|_| invalid())?;
             match &header.value {
                 _ if is_reserved(&name) => Err(invalid()),
-                Value::Fixed(value) if HeaderValue::from_str(value).is_err() => Err(invalid()),
+                Value::Fixed(value) if HeaderValue::from_bytes(value.as_bytes()).is_err() => {
+                    Err(invalid())
+                }
                 _ => Ok((name, header)),
             }
         };
@@ -519,6 +521,13 @@ mod tests {
 
     fn header(name: &str, value: &str) -> Header {
         Header { name: name.to_owned(), value: Value::Fixed(value.to_owned()) }
+    }
+
+    #[test]
+    fn a_header_may_have_any_letters() {
+        let address = Address::parse("ws://chat.example/chat").unwrap();
+        let request = upgrade(&address, vec![header("user", "Jos\u{e9}")]).unwrap();
+        assert_eq!(request.headers()["user"].as_bytes(), "Jos\u{e9}".as_bytes());
     }
 
     #[test]

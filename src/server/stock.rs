@@ -111,12 +111,17 @@ fn same_url_again(query: &str) -> Option<HeaderValue> {
     if count >= MAX_REDIRECTS || query.len() > MAX_QUERY_BYTES {
         return None;
     }
-    HeaderValue::try_from(format!("?{query}&{REDIRECTS}{}", count + 1)).ok()
+    HeaderValue::from_bytes(format!("?{query}&{REDIRECTS}{}", count + 1).as_bytes()).ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_redirected_query_may_have_any_letters() {
+        assert!(same_url_again("user=Jos\u{e9}").is_some());
+    }
 
     #[test]
     fn a_request_is_redirected_fewer_times_than_a_browser_allows() {

@@ -78,7 +78,7 @@ pub(crate) fn error(status: StatusCode, sentence: &str) -> Response<Body> {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, TEXT_PLAIN);
     // A header holds one line of visible characters; the body has the sentence in any case.
-    if let Ok(sentence) = HeaderValue::from_str(sentence) {
+    if let Ok(sentence) = HeaderValue::from_bytes(sentence.as_bytes()) {
         headers.insert(ERROR, sentence);
     }
     mark_as_own(response)
@@ -503,6 +503,12 @@ mod tests {
     use http_body_util::BodyExt;
 
     use super::*;
+
+    #[test]
+    fn the_header_of_an_error_may_have_any_letters() {
+        let response = error(StatusCode::FORBIDDEN, "ferm\u{e9}");
+        assert_eq!(response.headers()[ERROR].as_bytes(), "ferm\u{e9}".as_bytes());
+    }
 
     #[tokio::test]
     async fn an_error_has_its_reason_in_the_header_and_the_body() {

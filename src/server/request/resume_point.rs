@@ -102,7 +102,7 @@ mod tests {
 
     fn read(target: &str, pairs: &[(&'static str, &str)]) -> ResumePoint {
         let pair = |(name, value): &(&'static str, &str)| {
-            (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
+            (HeaderName::from_static(name), HeaderValue::from_bytes(value.as_bytes()).unwrap())
         };
         let (uri, headers) = (target.parse().unwrap(), pairs.iter().map(pair).collect());
         ResumePoint::read(&Parameters::new(&uri, &headers), &headers, true)

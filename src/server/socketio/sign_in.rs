@@ -39,7 +39,8 @@ fn authorization(auth: &str) -> Result<Option<HeaderValue>, Rejection> {
     let Credentials { token } = serde_json::from_str(auth).map_err(|_| invalid())?;
     let Some(token) = token.filter(|token| !token.is_empty()) else { return Ok(None) };
     let token = token.strip_prefix(SCHEME).unwrap_or(&token);
-    let mut value = HeaderValue::try_from(format!("{SCHEME}{token}")).map_err(|_| invalid())?;
+    let mut value =
+        HeaderValue::from_bytes(format!("{SCHEME}{token}").as_bytes()).map_err(|_| invalid())?;
     value.set_sensitive(true);
     Ok(Some(value))
 }
@@ -53,6 +54,8 @@ mod tests {
         for auth in [r#"{"token":"a"}"#, r#"{"token":"Bearer a","pid":7}"#] {
             assert_eq!(authorization(auth).unwrap().unwrap(), "Bearer a");
         }
+        let accented = authorization(r#"{"token":"\u00e9"}"#).unwrap().unwrap();
+        assert_eq!(accented.as_bytes(), "Bearer \u{e9}".as_bytes());
         for auth in ["{}", r#"{"token":null}"#, r#"{"token":""}"#] {
             assert_eq!(authorization(auth).unwrap(), None);
         }
