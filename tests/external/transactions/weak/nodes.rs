@@ -136,7 +136,10 @@ async fn another_node_runs_the_calls_that_a_client_has_left_on_a_node_without_it
         let (nodes, ana, list) = with_one_distant(&site, Duration::ZERO).await;
         let session = ana.session();
         let open_calls = || {
-            nodes[1].tower.node.look(|core| core.replica().inbox(session).unwrap().open().count())
+            nodes[1]
+                .tower
+                .node
+                .look(|core| core.replica().inbox(session).map_or(0, |inbox| inbox.open().count()))
         };
         fault(&nodes[0].cable);
         let leaving = async {
