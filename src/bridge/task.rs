@@ -418,15 +418,13 @@ fn format_error_chain(error: &Failure) -> String {
 
 /// Returns whether an answer of the broker took too long.
 fn is_timeout(error: &Failure) -> bool {
-    #[cfg(feature = "nats")]
-    if super::jetstream::is_timeout(error) {
-        return true;
-    }
-    #[cfg(feature = "redis")]
-    if super::redis::is_timeout(error) {
-        return true;
-    }
-    false
+    let of_brokers: &[fn(&Failure) -> bool] = &[
+        #[cfg(feature = "nats")]
+        super::jetstream::is_timeout,
+        #[cfg(feature = "redis")]
+        super::redis::is_timeout,
+    ];
+    of_brokers.iter().any(|is_timeout| is_timeout(error))
 }
 
 /// Removes from `position` the origin nodes of which this node has `applied` no operation: those nodes ended long
