@@ -3,7 +3,7 @@
 //! `call` parses the call, and `run` has the one loop that runs it. The loop's steps are `rates`, `access`, `deadline`,
 //! the handler of a `channel`, and `outcome`. A session's `connection` holds what its calls share.
 //!
-//! `subscriptions` and `reauthorization` decide which channels a client reads.
+//! `subscriptions` and `reauthorization` decide which channels a client reads, and `renewals` for how long.
 
 mod access;
 mod call;
@@ -16,6 +16,7 @@ mod outcome;
 mod permission_cache;
 mod rates;
 mod reauthorization;
+mod renewals;
 mod run;
 mod sockets;
 mod subscriptions;
@@ -49,7 +50,7 @@ use crate::{
     hub::{
         AccessNews, AccessPermit, Application, BareSocketParts, CountedSocket, Denial,
         EventReceivers, GatedMailbox, Hub, Intent, Mailbox, PresenceSharing, RefusalCause,
-        RefusedClient, Requester, Right, RouteGuards, SocketQueue,
+        RefusedClient, Requester, RouteGuards, SocketQueue,
     },
     id::{Principal, SessionId, TopicName},
     proto::{Attached, SessionRecord, wire::channels::OWN_USER},
@@ -167,7 +168,7 @@ impl EventReceivers for Routes {
 
     /// Acts on a change of access rights. Closes the bare WebSockets (those without a session) of a dismissed user, or
     /// makes all users reconnect theirs if this node has missed dismissals. For a topic whose delivery is held back,
-    /// asks the guards again.
+    /// or a grant that is due, asks the guards again.
     fn handle_access(&self, news: AccessNews) {
         match news {
             AccessNews::Dismissed { dismissal, at } => {
@@ -178,6 +179,7 @@ impl EventReceivers for Routes {
                 let first_answer_signal = None;
                 self.directory.spawn_reauthorization(session, topic, first_answer_signal)
             }
+            AccessNews::Due(renewal) => self.directory.spawn_renewal(renewal),
         }
     }
 }
@@ -251,7 +253,7 @@ impl Application for Routes {
     /// Returns the queue through which an admitted client's messages reach its handler. Without a `session`, the queue
     /// serves a single message. `None` if the path has no handler of sessions.
     ///
-    /// If the client can name further topics, its request is kept for their guards. If its user or claims have changed,
+    /// If the node has guards, the client's request is kept for them. If its user or claims have changed,
     /// delivery of the topics that it chose is held back until their guards agree again.
     fn mailbox(&self, permit: &AccessPermit, session: Option<SessionId>) -> Option<GatedMailbox> {
         let (id, mailbox) = match session {
@@ -263,9 +265,11 @@ impl Application for Routes {
         };
         let (directory, hub) = (&self.directory, &self.directory.hub);
         let route = || self.table().sessions_at(permit.topic());
-        let names_topics = hub.gate().covers_any()
-            || self.has_guards && route().is_some_and(|route| route.handler().names_topics());
-        if names_topics
+        let is_asked_again = hub.gate().covers_any()
+            || self.has_guards
+                && (session.is_some()
+                    || route().is_some_and(|route| route.handler().names_topics()));
+        if is_asked_again
             && directory.requesters.insert(id, &mailbox, permit.requester()) == UserClaims::Changed
         {
             for topic in hub.with(|core, _| core.hold_chosen_topics(id)) {
@@ -290,6 +294,7 @@ impl Application for Routes {
         &'a self,
         permit: &'a AccessPermit,
         name: &'a str,
+        intent: Intent,
     ) -> BoxFuture<'a, Result<AccessPermit, Denial>> {
         Box::pin(async move {
             if let Some(user) = permit.principal().filter(|_| name == OWN_USER) {
@@ -297,7 +302,6 @@ impl Application for Routes {
             }
             let topic = TopicName::parse(name)
                 .map_err(|error| Denial::new(RefusalCause::Guard, error.to_string()))?;
-            let intent = Intent::Further(Right::Read);
             self.directory.admit_to_channel(permit.requester(), &topic, intent).await
         })
     }

@@ -43,6 +43,7 @@ mod push_scope;
 mod questions;
 mod reachability;
 mod rechecks;
+mod renewals;
 pub(crate) mod shared_state;
 mod socket_queue;
 mod statistics;
@@ -75,12 +76,12 @@ use crate::{
     id::{NodeId, SessionId, TopicName},
     proto::{
         Attached, AttachmentKey, AudienceKey, Batch, ClientLocation, Close, Core, CoreLimits,
-        Detachment, NodeEvent, Post, PostKey, Posted, PublicUrls, SessionRecord, SubscriptionKey,
-        Verdict, WatchKey,
+        Deadlines, Detachment, NodeEvent, Post, PostKey, Posted, PublicUrls, SessionRecord,
+        SubscriptionKey, Verdict, WatchKey,
     },
 };
 use catching_up::StartupWaiters;
-use connection::{ClientRequest, Connection};
+use connection::{ClientRequest, Connection, Transport};
 use counters::Samples;
 use deferred_work::Writer;
 use failed_calls::FailedCalls;
@@ -139,7 +140,9 @@ pub(crate) use event::{Acknowledge, DecodedEvent, Emitted, EventForm, Payload, R
 #[cfg(feature = "socketio")]
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
-pub(crate) use gate::{ChannelGuard, ShowError, Template, show, warn_of_failed_sign_in};
+pub(crate) use gate::{
+    ChannelGuard, RenewalTurns, ShowError, Template, show, warn_of_failed_sign_in,
+};
 pub(crate) use gate::{
     GuardAnswer, GuardCheck, GuardedConnection, RequestCopy, Right, RunPurpose, SLOW_GUARD,
     hide_if_left,
@@ -245,6 +248,8 @@ struct LockedState {
     buffered_calls: Option<Vec<(SessionRecord, Call)>>,
     /// The attachments whose credentials expire, ordered by expiry time.
     expiries: BTreeSet<(Instant, AttachmentKey)>,
+    /// When the grants of each attachment must be reviewed.
+    reviews: Deadlines<AttachmentKey>,
     /// When the sweeper runs next.
     sweep_at: Option<Instant>,
     /// Latency samples.
@@ -307,6 +312,7 @@ impl Hub {
                 shutdown_close: None,
                 buffered_calls: Some(Vec::new()),
                 expiries: BTreeSet::new(),
+                reviews: Deadlines::default(),
                 sweep_at: None,
                 samples: Samples::default(),
                 now,
@@ -479,9 +485,13 @@ impl Hub {
             permit.grant(&mut state.core, attached.session, now);
             // A removal or a recheck may have come too early to find this connection.
             if !permit.validity(self).is_valid() {
-                let keep_for = state.core.limits().session_kept;
-                state.core.detach(attached.key, Detachment::Resumed, keep_for, now);
-                state.close_rechecked(attached.key);
+                state.demand_sign_in(attached.key, now);
+            }
+            if matches!(
+                connection.transport,
+                Transport::SocketIoPolling | Transport::SocketIoWebSocket
+            ) {
+                state.core.keep_one_order(attached.key);
             }
             self.counters.opened(Some(connection.transport));
             if !attached.resumed {

@@ -118,6 +118,7 @@ pub use pushing::{
 #[cfg(feature = "node")]
 pub(crate) use readers::bookmark::Bookmark;
 pub(crate) use readers::confirmation::PartialConfirmation;
+pub(crate) use readers::grants::{Grant, Renewal, Scope};
 pub use readers::{
     attachment::Parting,
     batch::{AttachmentKey, Batch, Budget, Gap, Mark},
@@ -159,6 +160,8 @@ pub use sessions::{
 };
 pub use time::Time;
 pub(crate) use tools::backoff::Backoff;
+#[cfg(feature = "node")]
+pub(crate) use tools::deadlines::Deadlines;
 pub use tools::{
     shared_map::SharedMap,
     small_map::{SmallMap, SmallSet},

@@ -55,6 +55,9 @@ pub(crate) use http::{
     listen, raise_backlog, serve,
     tls::Tls,
 };
+#[cfg(feature = "live")]
+pub(crate) use middleware::SecondSignIn;
+pub(crate) use middleware::without_findings;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 use request::connect_policy::lasting;
 pub(crate) use request::{

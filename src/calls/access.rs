@@ -264,6 +264,10 @@ impl Connection {
         let permit = directory.admit_to_channel(&requester, topic, context.intent).await?;
         if may_cache_permit {
             self.remember(&permit, requester.holder().principal.as_ref(), asked_at);
+            // So the events of this call do not wait for a second run of the guard.
+            if let Some(key) = directory.hub.read(|core| core.attachment_of(self.id())) {
+                directory.hub.grant_reading(key, &permit);
+            }
         }
         Ok(permit)
     }

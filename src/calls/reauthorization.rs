@@ -163,23 +163,25 @@ impl ClusterLookup {
             return true; // The topic is no longer held back, or the session is gone.
         };
         let Some(requester) = client.requester_for_channels() else { return false };
-        let intent = Intent::Further(Right::Read);
         let answer = if topic.starts_with(USERS) {
-            Ok(()) // The session belongs to this user.
+            Ok(None) // The session belongs to this user.
         } else if choice.has(Choice::CHANNEL) {
             let Some(permit) = self.readmit(session, key, &requester, topic).await else {
                 return false;
             };
-            permit.map(|permit| permit.show(&self.hub, session))
+            permit.inspect(|permit| permit.show(&self.hub, session)).map(Some)
         } else {
-            self.hub.gate().admit(&self.hub, self, &requester, topic, intent).await.map(drop)
+            self.admit_to_room(&requester, topic, Right::Read).await.map(Some)
         };
         if !has_same_user_and_claims(&requester, &client.requester()) {
             return false;
         }
+        if let Ok(Some(permit)) = &answer {
+            self.hub.grant_reading(key, permit);
+        }
         // `None` if the gate has not decided. Otherwise it says whether the client gets presence updates.
         let shows_presence = self.hub.with(|core, now| match answer {
-            Ok(()) => {
+            Ok(_) => {
                 core.admit(key, topic);
                 let choice = core.replica().choice(session, topic);
                 Some(choice.is_some_and(|choice| choice.has(Choice::CHANNEL_WITH_PRESENCE)))

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tracing::Span;
 
 use super::ClusterLookup;
 use crate::{
@@ -10,10 +12,11 @@ use crate::{
     base::{clock, logging::error},
     hub::{
         AccessPermit, BoundHandler, BucketOwner, HandlerCall, HandlerFault, RefusedClient,
-        SocketCall, SocketQueue,
+        RequestCopy, SocketCall, SocketQueue,
     },
     id::SessionId,
-    proto::{CallError, Close},
+    proto::{CallError, Close, Grant},
+    server,
 };
 
 /// A handler of bare WebSockets, bound to the socket whose events it receives.
@@ -27,6 +30,8 @@ pub(super) struct BoundSocket {
     id: SessionId,
     bucket_owner: BucketOwner,
     subject: RefusedClient,
+    /// Ends the tasks that renew the socket's grants.
+    _renewals: DropGuard,
 }
 
 impl BoundSocket {
@@ -47,6 +52,11 @@ impl BoundSocket {
                 queue.close(close.code.get(), close.reason);
             }
         }
+        let dropped = CancellationToken::new();
+        for (scope, asked_at) in directory.hub.gate().scopes_of_connection(permit) {
+            let grant = Grant::new(id, scope, asked_at);
+            spawn_renewals(directory, permit, grant, Arc::clone(queue), dropped.clone());
+        }
         let no_session = None;
         Self {
             broadcasts: BroadcastReader::new(&socket),
@@ -61,8 +71,31 @@ impl BoundSocket {
                 permit.principal(),
             ),
             subject: permit.subject(no_session),
+            _renewals: dropped.drop_guard(),
         }
     }
+}
+
+/// Starts a task that renews a grant of a socket until that is `dropped`, and closes the socket once its right ends.
+fn spawn_renewals(
+    directory: &Arc<ClusterLookup>,
+    permit: &AccessPermit,
+    grant: Grant,
+    queue: Arc<SocketQueue>,
+    dropped: CancellationToken,
+) {
+    let directory = Arc::clone(directory);
+    let requester = server::lasting_copy(permit.requester(), RequestCopy::WithCredentials);
+    let path = permit.topic().clone();
+    let tasks = directory.hub.tasks().clone();
+    tasks.clone().spawn(Span::none(), async move {
+        let renewing = async {
+            directory.keep_renewing(&requester, &path, grant).await;
+            let close = Close::sign_in_again();
+            queue.close(close.code.get(), close.reason);
+        };
+        tasks.until_cancelled(dropped.run_until_cancelled(renewing)).await;
+    });
 }
 
 impl Drop for BoundSocket {

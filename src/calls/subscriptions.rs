@@ -498,6 +498,9 @@ impl Connection {
             }
             Ok(key.filter(|&key| core.attachment_of(id) == Some(key)))
         })?;
+        if let (Some(key), Some(permit)) = (key, &permit) {
+            hub.grant_reading(key, permit);
+        }
         if permit.is_some_and(|permit| !permit.validity(hub).is_valid()) {
             let _ = hub.with(|core, now| unsubscribe_silently(core, id, topic, now));
             return Err(Box::new(Outcome { again: true, ..Outcome::default() }));

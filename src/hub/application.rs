@@ -63,11 +63,12 @@ pub(crate) trait Application: Send + Sync {
     /// mailbox. The future waits for the first answers, but not for long.
     fn resume_channels(&self, attached: &Attached) -> Option<BoxFuture<'static, ()>>;
 
-    /// Admits the client of `permit` to read a channel. The channel `@me` is its user's topic.
+    /// Admits the client of `permit` to read a channel, as `intent` says. The channel `@me` is its user's topic.
     fn admit_reader<'a>(
         &'a self,
         permit: &'a AccessPermit,
         name: &'a str,
+        intent: Intent,
     ) -> BoxFuture<'a, Result<AccessPermit, Denial>>;
 
     /// Admits a client to a session that reads the inbox of its own user. `None` if the client has not signed in.

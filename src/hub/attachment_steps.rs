@@ -80,7 +80,8 @@ impl Hub {
         batch: &mut Batch,
         cx: &Context<'_>,
     ) -> Poll<AttachmentStep> {
-        self.locked(|LockedState { core, slots, live_topics, now, samples, .. }| {
+        let mut renewals = Vec::new();
+        let step = self.locked(|LockedState { core, slots, live_topics, now, samples, .. }| {
             let Some(slot) = slots.get_mut(&key) else {
                 return Poll::Ready(AttachmentStep::End(failing::close()));
             };
@@ -98,9 +99,15 @@ impl Hub {
                 slot.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }
+            core.review_grants(key, &mut renewals, *now);
             core.read_into(key, budget, batch);
-            batch.presence = slot.view.as_mut().and_then(|view| view.take_next_frame());
-            let has_news = slot.view.as_ref().is_some_and(|view| view.has_news());
+            batch.presence = slot.view.as_mut().and_then(|view| {
+                view.take_next_frame(|topic| {
+                    core.try_show_presence(key, topic, &mut renewals, *now)
+                })
+            });
+            let has_news =
+                batch.presence.is_some() && slot.view.as_ref().is_some_and(|view| view.has_news());
             batch.more |= has_news;
             // Register the waker even if more messages are ready: the attachment may end while its task
             // awaits the socket.
@@ -121,7 +128,9 @@ impl Hub {
                 last.set(loan);
             }
             Poll::Ready(AttachmentStep::Write { now: *now })
-        })
+        });
+        self.begin_renewals(renewals);
+        step
     }
 
     /// Returns why this node ended an attachment, if it did and the client has nothing left to read.

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Hub, Incident, PresenceSharing, Rates, Refusal,
-    gate::{ChannelGuard, Template},
+    gate::{ChannelGuard, RenewalTurns, Template},
     shared_state::Loader,
 };
 use crate::{
@@ -20,6 +20,9 @@ pub(crate) struct ChannelKind {
     pub(crate) pattern: String,
     pub(crate) template: Template,
     pub(crate) guard: ChannelGuard,
+    /// True if the guard is a ready-made one, whose answer never changes.
+    pub(crate) has_constant_guard: bool,
+    pub(crate) renewal_turns: RenewalTurns,
     pub(crate) rates: Option<Rates>,
     pub(crate) presence: Option<Arc<PresenceSharing>>,
     pub(crate) history: Option<History>,
@@ -30,6 +33,8 @@ pub(crate) struct ChannelKind {
     pub(crate) queries: Vec<&'static str>,
     /// Loads the shared state.
     pub(crate) load: Option<Loader>,
+    /// True if the load learns who the client is, so that it may refuse one whom the guard admits.
+    pub(crate) load_sees_user: bool,
     /// Loads only its version, at this interval.
     pub(crate) version: Option<(Duration, Loader)>,
 }

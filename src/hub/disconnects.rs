@@ -57,6 +57,7 @@ impl Hub {
             if let Some(end) = slot.expires_at {
                 state.expiries.remove(&(end, key));
             }
+            state.reviews.clear(&key);
             self.counters.ended(Some(slot.connection.transport));
             state.end_presence_view(key, &slot);
             let sent_away_reason = match &slot.ended {

@@ -15,11 +15,14 @@
 //! 2. The route's own guard, `Namespace::authorize`.
 //! 3. Each `Builder::authorize` whose pattern matches.
 //! 4. The guard of an `App`'s channel.
-//! 5. The handler's `ready`, in a [`DryRun`], for a client without a session at that path. Only a guard with
+//! 5. The `load` of that channel, for a reader, if it learns who the client is.
+//! 6. The handler's `ready`, in a [`DryRun`], for a client without a session at that path. Only a guard with
 //!    the route's own pattern replaces the dry run.
 //!
 //! A guard that panics or takes too long refuses. If the person is removed meanwhile, all are asked again. Whoever keeps a
 //! permit later asks it one question: its [`Validity`].
+//!
+//! A connection keeps a "yes" only for a time: see `calls/renewals.rs`.
 //!
 //! If the application allows it, the permit of one push also covers later pushes: see `calls/permission_cache.rs`.
 
@@ -39,6 +42,7 @@ mod rates;
 mod rechecked_users;
 mod refusals;
 mod removals;
+mod renewals;
 mod requester;
 mod template;
 mod user_keys;
@@ -74,6 +78,7 @@ pub(crate) use self::{
     permit::{AccessPermit, Validity},
     rates::{BucketOwner, counting_topics, note_opened_topics},
     refusals::{Refusals, RefusedClient},
+    renewals::RenewalTurns,
     requester::{Arrival, RequestCopy, Requester},
     template::Template,
     user_keys::UserKeys,
@@ -88,7 +93,10 @@ pub(crate) use self::{
     presence_attributes::{ShowError, show},
     refusals::warn_of_failed_sign_in,
 };
-use super::{ChannelKinds, EXPIRED, Hub, Refusal, shared_state::SharedStateLoader};
+use super::{
+    ChannelKinds, EXPIRED, Hub, Refusal,
+    shared_state::{ClientLoader, SharedStateLoader},
+};
 use crate::{
     base::{clock, message_of},
     id::{Principal, SessionId, TopicName, path},
@@ -123,6 +131,8 @@ pub(crate) struct Gate {
     pub(crate) channels: ChannelKinds,
     pub(crate) channel_guards: ChannelGuards,
     pub(crate) runs: GuardRuns,
+    /// The turns of the topics that are no channels of an `App`.
+    renewal_turns: RenewalTurns,
     pub(crate) limiter: RateLimiter,
     pub(crate) states: SharedStateLoader,
     page_memory: PageMemory,
@@ -177,6 +187,10 @@ pub(crate) enum Intent {
     Subscribe,
     /// To write to a channel that the session reads, so that the handler's `ready` has agreed.
     Member,
+    /// To load the state of a further topic. The load itself may still refuse.
+    Load,
+    /// To go on reading at the path of its open connection, and writing too with `Right::Write`.
+    Renew(Right),
 }
 
 /// The guards that belong to routes.
@@ -355,7 +369,7 @@ impl Gate {
     /// A guard or a rate limit refuses the client. That is counted and logged.
     pub(crate) async fn admit(
         &self,
-        hub: &Hub,
+        hub: &Arc<Hub>,
         routes: &dyn RouteGuards,
         requester: &Requester,
         topic: &TopicName,
@@ -424,7 +438,7 @@ impl Gate {
     /// Does the same as [`admit`](Self::admit) for an ephemeral message, but reuses a recent grant or refusal.
     pub(crate) async fn admit_again(
         &self,
-        hub: &Hub,
+        hub: &Arc<Hub>,
         routes: &dyn RouteGuards,
         requester: &Requester,
         (session, topic, intent): (SessionId, &TopicName, Intent),
@@ -497,17 +511,18 @@ impl Gate {
     /// topic's route has a guard of its own.
     ///
     /// The order is: authentication, the route's guard, the guards of matching patterns, the rate limits, the channel's
-    /// guard, and a dry run of the handler's `ready`. The dry run is for a client without a session at that path,
+    /// guard, its load, and a dry run of the handler's `ready`. The dry run is for a client without a session at that path,
     /// unless a guard has the route's own pattern. A client that may read but not write is admitted as read-only.
     async fn ask_guards(
         &self,
-        hub: &Hub,
+        hub: &Arc<Hub>,
         routes: &dyn RouteGuards,
         permit: &mut AccessPermit,
         has_guard: bool,
         intent: Intent,
     ) -> Result<(), Denial> {
         let topic = permit.topic.clone();
+        permit.reads_since = self.grants_for_a_time(&topic, intent, has_guard).then(clock::now);
         if routes.is_internal(&topic) {
             return Err(Denial::new(Cause::Guard, "this topic belongs to a room: join the room"));
         }
@@ -544,7 +559,15 @@ impl Gate {
             .ask(&self.channels, &permit.requester, &topic, within)
             .await?
             .map(Arc::new);
-        if matches!(intent, Intent::Post | Intent::Further(_) | Intent::Subscribe)
+        if intent.reads()
+            && intent != Intent::Load
+            && self.channels.of(&topic).is_some_and(|kind| kind.load_sees_user)
+        {
+            let AccessPermit { requester, allowed, .. } = &*permit;
+            let loader = ClientLoader { hub, requester, topic: &topic, allowed: allowed.as_ref() };
+            Box::pin(loader.check()).await.map_err(|denial| denial.by_guard_of(&topic))?;
+        }
+        if matches!(intent, Intent::Post | Intent::Further(_) | Intent::Subscribe | Intent::Load)
             && permit.route.as_ref().is_some_and(|route| !self.has_guard_for_route(route))
         {
             let session = SessionId::random();
@@ -639,7 +662,10 @@ async fn run_guard_within<'a, T>(
 impl Intent {
     /// Returns whether the client has an open session, and wants a further topic.
     fn has_session(self) -> bool {
-        matches!(self, Self::Further(_) | Self::Subscribe | Self::Member)
+        matches!(
+            self,
+            Self::Further(_) | Self::Subscribe | Self::Member | Self::Load | Self::Renew(_)
+        )
     }
 
     /// Returns whether the client wants to read the topic.
@@ -651,7 +677,10 @@ impl Intent {
     }
 
     fn writes(self) -> bool {
-        !matches!(self, Self::Read | Self::Further(Right::Read))
+        !matches!(
+            self,
+            Self::Read | Self::Load | Self::Further(Right::Read) | Self::Renew(Right::Read)
+        )
     }
 
     /// Returns whether the route's own guard must be asked.

@@ -35,7 +35,7 @@ use crate::{
     message::Message,
     proto::{
         BegunPush, CallError, Close, CloseCode, CloseReason, Detachment, Dismissal, Gap, PushQueue,
-        SessionRecord, wire::channels::Envelope,
+        Renewal, SessionRecord, wire::channels::Envelope,
     },
 };
 
@@ -506,6 +506,8 @@ pub(crate) enum AccessNews {
     InDoubt,
     /// Ask the gate whether the connection of a session may read a topic.
     Held { session: SessionId, topic: TopicName },
+    /// Ask the gate whether a connection still has a right.
+    Due(Renewal),
 }
 
 /// Routes the core's events to handlers, for events that do not come from a client's connection.

@@ -292,10 +292,14 @@ pub(super) struct PresenceView {
 }
 
 impl PresenceView {
-    /// Takes the next frame for the client.
-    pub(super) fn take_next_frame(&mut self) -> Option<Arc<str>> {
-        let news = self.cluster.take().or_else(|| self.pending_frame.take());
-        news.or_else(|| self.channels.values_mut().find_map(Option::take))
+    /// Takes the next frame that the client may see. `may_see` gets its channel, or `None` for the client's path.
+    pub(super) fn take_next_frame(
+        &mut self,
+        mut may_see: impl FnMut(Option<&TopicName>) -> bool,
+    ) -> Option<Arc<str>> {
+        let news = self.cluster.take().or_else(|| self.pending_frame.take_if(|_| may_see(None)));
+        let mut channels = self.channels.iter_mut();
+        news.or_else(|| channels.find_map(|(topic, frame)| frame.take_if(|_| may_see(Some(topic)))))
     }
 
     pub(super) fn has_news(&self) -> bool {

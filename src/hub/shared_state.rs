@@ -34,6 +34,7 @@ use super::{
 use crate::{
     base::{clock, message_of},
     id::TopicName,
+    message::refusal::code,
     proto::{ChannelPart, Close, CloseCode, wire::rows::Rows},
 };
 
@@ -239,6 +240,21 @@ impl ClientLoader<'_> {
             Some(Err(_)) => {}
         }
         Some(answer?.map_err(|denial| hub.gate().coded(topic, denial)))
+    }
+
+    /// Checks that the load does not refuse the client.
+    ///
+    /// # Errors
+    ///
+    /// It refuses, has failed, or could not begin in time.
+    pub(super) async fn check(&self) -> Result<(), Denial> {
+        match self.state(LoadRequest { known: None, rows: Rows::FIRST_PAGE }).await {
+            Some(Err(denial)) if denial.to_refusal().code() != Some(code::TOO_LARGE) => Err(denial),
+            Some(_) => Ok(()),
+            None => {
+                Err(Denial::for_now(RefusalCause::GuardFailed, "too many clients wait for states"))
+            }
+        }
     }
 
     /// Loads the state's current version for a periodic check, whose interval is `every`. Returns `None` if the state

@@ -1,4 +1,4 @@
-//! The task that runs all timers: the core's timeouts, and closing connections whose credentials have expired.
+//! The task that runs all timers: the core's timeouts, the reviews of grants, and the expiry of credentials.
 
 use std::{task::Waker, time::Instant};
 
@@ -51,6 +51,7 @@ impl Hub {
                         }
                     }
                     for waker in self.change(LockedState::end_expired) { waker.wake(); }
+                    self.review_due_grants();
                     self.warn_of_overdue_pushes();
                     self.warn_of_overflow();
                 }
@@ -105,7 +106,7 @@ impl LockedState {
     /// Returns when the sweeper has something to do.
     pub(super) fn next_timeout(&self) -> Option<Instant> {
         let expiry = self.expiries.first().map(|(end, _)| *end);
-        self.core.poll_timeout().into_iter().chain(expiry).min()
+        self.core.poll_timeout().into_iter().chain(expiry).chain(self.reviews.next()).min()
     }
 
     /// Ends the attachments whose credentials have expired. Returns the tasks to wake.

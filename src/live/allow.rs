@@ -42,7 +42,14 @@ pub struct Allow {
     may_write: bool,
     granted: Option<Arc<dyn Any + Send + Sync>>,
     shown: Vec<(String, serde_json::Result<Value>)>,
-    visible: Option<BTreeSet<Principal>>,
+    visible: Option<Visible>,
+}
+
+/// Whom a client may see online.
+#[derive(Debug)]
+enum Visible {
+    Everybody,
+    Only(BTreeSet<Principal>),
 }
 
 impl Allow {
@@ -69,14 +76,19 @@ impl Allow {
         self
     }
 
-    /// Lets the client see only these users [online](super::App::online), such as its contacts or its tenant's users.
+    /// Lets the client see these users [online](super::App::online), such as its contacts or its tenant's users.
     /// Any other user that it watches seems to be offline. Of more than 100 users, it must name those that it watches.
     ///
-    /// The list holds for one connection, so [recheck](crate::User::recheck) the user when it changes. The guard of a
-    /// channel fails if it returns this.
+    /// The guard of a channel fails if it returns this.
     #[doc(alias = "watch", alias = "contacts")]
     pub fn see_only(self, users: impl IntoIterator<Item = Principal>) -> Self {
-        Self { visible: Some(users.into_iter().collect()), ..self }
+        Self { visible: Some(Visible::Only(users.into_iter().collect())), ..self }
+    }
+
+    /// Lets the client see everybody who is [online](super::App::online), whichever tenant they belong to. The guard of
+    /// a channel fails if it returns this.
+    pub fn see_everybody(self) -> Self {
+        Self { visible: Some(Visible::Everybody), ..self }
     }
 
     /// Returns the answer of a channel's guard as the gate keeps it.
@@ -86,7 +98,10 @@ impl Allow {
     /// As for `into_allowed`, or the guard limits whom the client sees, which a channel would not enforce.
     pub(super) fn into_allowed_in_channel(self) -> Result<Allowed> {
         if self.visible.is_some() {
-            return Err("`Allow::see_only` is only for the guard of `App::online`".into());
+            return Err(
+                "`Allow::see_only` and `see_everybody` are only for the guard of `App::online`"
+                    .into(),
+            );
         }
         self.into_allowed()
     }
@@ -101,6 +116,11 @@ impl Allow {
         let shown = shown.into_iter().map(|(name, value)| Ok((name, value?)));
         let shown = shown.collect::<serde_json::Result<Map<_, _>>>()?;
         let shown = (!shown.is_empty()).then(|| Value::Object(shown).to_string());
+        let visible = match visible {
+            Some(Visible::Everybody) => None,
+            Some(Visible::Only(users)) => Some(users),
+            None => Some(BTreeSet::new()),
+        };
         Ok(Allowed { may_write, granted, shown, visible })
     }
 }

@@ -39,9 +39,9 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
     /// Sets the function that says who a client is. It may take any axum extractor that reads no body. It returns a
     /// [`Principal`], or an `Option` of one to let guests in.
     ///
-    /// It runs once for each HTTP request: once for a WebSocket, whatever its channels and calls. So a revoked cookie
-    /// does not end an open connection. Call [`User::recheck`](crate::User::recheck) for that, or set
-    /// [`Principal::until`]. It also serves the node's raw routes, but not its health checks or the script.
+    /// It runs for each HTTP request, and again within 15 minutes while a connection is open. So a revoked cookie ends
+    /// its connections by then, or at once with [`User::recheck`](crate::User::recheck).
+    /// It also serves the node's raw routes, but not its health checks or the script.
     ///
     /// A refusal, an invalid name, and an extractor that rejects the request give 401. After any other error, the
     /// client gets 503 and tries again.
@@ -99,10 +99,11 @@ impl<S: Clone + Send + Sync + 'static> App<S> {
         self
     }
 
-    /// Lets the clients that pass this guard see who is connected, in whichever channels. It runs for each connection,
-    /// and a client that it refuses stays connected. Others see what it [shows](Allow::show).
+    /// Lets the clients that pass this guard see who is connected, in whichever channels. A client sees only the users
+    /// that the guard [names](Allow::see_only), unless the guard says [everybody](Allow::see_everybody).
     ///
-    /// A client that passes sees everybody, unless the guard [limits that](Allow::see_only).
+    /// It runs for each connection, and again as the guard of a channel does. A client that it refuses stays connected.
+    /// Others see what it [shows](Allow::show).
     pub fn online<A, F>(mut self, guard: F) -> Self
     where
         A: Arguments<S, Guard>,

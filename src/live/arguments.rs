@@ -54,18 +54,30 @@ impl<S, K, T: DeserializeOwned> Argument<S, K> for Path<T> {
 }
 
 impl<S, K> Argument<S, K> for Principal {
+    fn declare(needs: &mut Needs<S>) {
+        needs.user = true;
+    }
+
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         signed_in_user(context).cloned()
     }
 }
 
 impl<S, K> Argument<S, K> for Option<Principal> {
+    fn declare(needs: &mut Needs<S>) {
+        needs.user = true;
+    }
+
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         Ok(context.principal().cloned())
     }
 }
 
 impl<S, K, T: DeserializeOwned> Argument<S, K> for Claims<T> {
+    fn declare(needs: &mut Needs<S>) {
+        needs.user = true;
+    }
+
     fn extract(context: &Context<'_>, _: &S) -> Result<Self> {
         let claims = signed_in_user(context)?.claims_json().unwrap_or("null");
         // Serde's explanation would quote the claims.

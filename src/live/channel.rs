@@ -1,13 +1,15 @@
 //! [`Channel`]: one kind of topic, with its guard, its handlers, and what it keeps and shows.
 
-use std::{fmt, time::Duration};
+use std::{any::Any, fmt, time::Duration};
 
 use serde::Serialize;
 
 use super::{
     Allow, Result,
     answer::{Answer, Outcome},
+    anyone,
     functions::{Arguments, Bound, CallHandler, Function, Guard, Load, QueryHandler, Unbound},
+    signed_in,
 };
 use crate::{
     api::state::Versioned,
@@ -73,6 +75,8 @@ pub(super) struct Settings {
     pub(super) history: Option<History>,
     pub(super) has_last_value: bool,
     pub(super) has_map: bool,
+    /// True if the guard is a ready-made one.
+    pub(super) has_constant_guard: bool,
     /// Up to how many people the presence lists, if there is one.
     pub(super) presence: Option<usize>,
     pub(super) max_message_bytes: Option<usize>,
@@ -100,12 +104,13 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// [your own arguments](super::functions::Extract). [`signed_in`](super::signed_in) and [`anyone`](super::anyone)
     /// are ready-made guards.
     ///
-    /// It runs when a client subscribes or reconnects, before loads, and for calls. For calls, the node remembers its
+    /// It runs when a client subscribes or reconnects, before loads, and for calls. While a topic has events, it runs
+    /// again for each subscriber every 30 to 36 s, so a client that it refuses hears nothing after 40 s. For calls, the node remembers its
     /// permission to write for up to 10 s, or until the user's claims change or the credential expires.
     /// For a user who may only read, it runs for each call. For calls that are not stored, such as ephemeral ones, the
     /// node remembers any answer for 5 s. [`User::recheck`](crate::User::recheck) runs it again at once.
     ///
-    /// Its refusal ends the client's subscription, which that of a handler or a load does not. The refusal of a
+    /// Its refusal ends the client's subscription, which that of a handler does not. The refusal of a
     /// subscription waits for the client's earlier calls, because one of them may grant access.
     ///
     /// | client | the guard refuses | the guard fails, or refuses temporarily |
@@ -122,12 +127,14 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         A: Arguments<S, Guard>,
         F: Function<A, Output = Result<Allow>, Future: Send + 'static>,
     {
+        // Any other guard may read a global, or the clock.
+        let has_constant_guard = [anyone.type_id(), signed_in.type_id()].contains(&guard.type_id());
         Self {
             guard: Unbound::new(guard, Allow::into_allowed_in_channel),
             handlers: Vec::new(),
             load: None,
             version: None,
-            settings: Settings::default(),
+            settings: Settings { has_constant_guard, ..Settings::default() },
             #[cfg(feature = "typescript")]
             types: None,
         }
@@ -195,6 +202,9 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// The function may take what a guard takes, and [`Granted`](super::Granted) and [`Rows`](crate::Rows). It also
     /// runs every 10 s while a topic has subscribers, to find changes that nobody has published:
     /// [`version`](Self::version) makes that cheaper.
+    ///
+    /// A function that takes the user, the claims or `Granted` is a second guard for readers. It runs whenever the guard
+    /// runs for one, and its refusal ends the subscription.
     ///
     /// A state of 16 KiB or more travels compressed. Keep secrets out of one with text that other users can write: its size
     /// can reveal them, as in the BREACH attack.

@@ -159,6 +159,8 @@ pub(super) type Prepared = Box<dyn Any + Send>;
 pub struct Needs<S> {
     /// True if an argument needs the answer of the channel's guard.
     pub(super) guard: bool,
+    /// True if an argument says who the client is.
+    pub(super) user: bool,
     /// How many arguments are a `Tx`.
     pub(super) transactions: usize,
     /// The application's own extractors, each after its parts.
@@ -236,7 +238,8 @@ impl<S: 'static, T: 'static> Unbound<S, T> {
             let running = function.call(A::extract(context, state)?);
             Ok(Box::pin(futures_util::FutureExt::map(running, move |result| convert(result?))))
         };
-        let mut needs = Needs { guard: false, transactions: 0, extractors: Vec::new() };
+        let mut needs =
+            Needs { guard: false, user: false, transactions: 0, extractors: Vec::new() };
         A::declare(&mut needs);
         Self { call: Arc::new(call), needs: Arc::new(needs) }
     }
@@ -255,6 +258,7 @@ impl<S: 'static, T: 'static> Unbound<S, T> {
             extractors: self.needs.extractors.iter().map(bind).collect(),
             call: Arc::new(move |context| call(context, &state)),
             needs_guard: self.needs.guard,
+            sees_user: self.needs.user || self.needs.guard,
             transactions: self.needs.transactions,
         }
     }
@@ -272,6 +276,8 @@ pub(super) struct Bound<T> {
     pub(super) call: Arc<CallWithoutState<T>>,
     /// True if the function takes the guard's value.
     pub(super) needs_guard: bool,
+    /// True if the function's result may depend on who the client is.
+    pub(super) sees_user: bool,
     /// How often the function takes `Tx`. More than once is a mistake.
     pub(super) transactions: usize,
 }

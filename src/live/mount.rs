@@ -24,8 +24,8 @@ use crate::{
     },
     base::{WarningLimiter, clock, logging::warn},
     hub::{
-        Allowed, ChannelGuard, ChannelKind, ChannelKinds, Gate, LISTED, PresenceSharing, Template,
-        shared_state::check_interval,
+        Allowed, ChannelGuard, ChannelKind, ChannelKinds, Gate, LISTED, PresenceSharing,
+        RenewalTurns, Template, shared_state::check_interval,
     },
     id::TopicName,
     message::{
@@ -342,6 +342,8 @@ impl BoundChannel {
             pattern: pattern.clone(),
             template: Template::parse(pattern)?,
             guard: target.guard(guard, attributes),
+            has_constant_guard: settings.has_constant_guard,
+            renewal_turns: RenewalTurns::default(),
             rates: settings.rates,
             presence: settings.presence.map(sharing),
             history: settings.history,
@@ -353,6 +355,7 @@ impl BoundChannel {
             } else {
                 loads.state()
             },
+            load_sees_user: self.load.as_ref().is_some_and(|load| load.sees_user),
             version: loads.version(),
         });
         let handlers = Arc::new(Handlers::new(self, target.transactions.clone()));

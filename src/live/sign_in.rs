@@ -13,7 +13,7 @@ use crate::{
     hub::{Denial, warn_of_failed_sign_in},
     id::Principal,
     message::{Refusal, refusal::code},
-    server::refused_sign_in,
+    server::{SecondSignIn, refused_sign_in},
 };
 
 /// The longest body of an extractor's rejection that is read as its reason.
@@ -40,6 +40,10 @@ where
             let extracted = A::from_request_parts(&mut request, state).await;
             let arguments = match extracted.map_err(IntoResponse::into_response) {
                 Ok(arguments) => arguments,
+                // The extractor may miss a middleware, which is no failure. The client connects again.
+                Err(_) if request.extensions.get::<SecondSignIn>().is_some() => {
+                    return Err(refused_sign_in(Refusal::new("sign in again")));
+                }
                 Err(rejection) => {
                     return Err(refused_sign_in(refusal_of_rejection(rejection).await));
                 }

@@ -40,6 +40,7 @@ mod pushes;
 mod reading;
 mod receipts;
 mod recording;
+mod renewals;
 mod reports;
 mod restoration;
 mod retirement;

@@ -7,6 +7,7 @@ pub(super) mod batch;
 pub(super) mod bookmark;
 pub(super) mod confirmation;
 pub(super) mod durable_readers;
+pub(super) mod grants;
 pub(super) mod held_reports;
 pub(super) mod large_topics;
 pub(super) mod live_topic;

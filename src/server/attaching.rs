@@ -86,6 +86,7 @@ impl Feed {
         }
         let mailbox =
             application.mailbox(permit, Some(attached.session)).expect("a handler serves the path");
+        hub.grant_connection(attached.key, permit); // A renewal needs the request that the mailbox keeps.
         let mut feed = Self::new(Arc::clone(hub), mailbox, attached);
         feed.series = series;
         feed.bookmark = bookmark;
@@ -131,6 +132,7 @@ impl Feed {
             self.hub().expire_at(self.key(), clock::now() + left.min(LONGEST_CREDENTIAL));
         }
         application.mailbox(permit, Some(self.session()));
+        self.hub().grant_connection(self.key(), permit);
     }
 
     /// Returns true if the handler should get a `Resumed` call. A polling client reconnects for

@@ -87,6 +87,24 @@ pub(super) fn withhold_credentials(request: &mut Parts) -> Option<Response<Body>
     None
 }
 
+/// Returns a request for a second sign-in, without what a middleware has found out when it came. A sign-in that needs
+/// that then fails, and the client makes a new request.
+pub(crate) fn without_findings(request: &Parts) -> Parts {
+    let mut copy = request.clone();
+    copy.extensions = Extensions::new();
+    copy.extensions.insert(SecondSignIn);
+    #[cfg(feature = "live")]
+    copy_extension::<axum::extract::ConnectInfo<std::net::SocketAddr>>(
+        &request.extensions,
+        &mut copy,
+    );
+    copy
+}
+
+/// The extension of a request that is [without findings](without_findings).
+#[derive(Clone)]
+pub(crate) struct SecondSignIn;
+
 /// Removes the extensions that [`pass_through`] has added.
 pub(super) fn prune(extensions: &mut Extensions) {
     extensions.remove::<Arrival>();

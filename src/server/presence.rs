@@ -13,6 +13,7 @@ use tracing::Span;
 
 use super::{Feed, Negotiation, Purpose, request::presence_selection::PresenceSelection};
 use crate::{
+    base::clock,
     hub::{
         AccessPermit, Application, Denial, Hub, LISTED, OnlineFeed, PresenceChange, PresenceFeed,
         PresenceSharing, Requester, connection::Transport,
@@ -105,8 +106,12 @@ impl View {
     async fn ask_guard(&mut self, requester: &Requester) -> Result<(), Denial> {
         let guards = &self.hub.gate().channel_guards;
         let Some(asking) = guards.ask_online(requester, &self.topic) else { return Ok(()) };
+        let asked_at = clock::now();
         match asking.await {
             Ok(allowed) => {
+                if self.selection != PresenceSelection::Nobody {
+                    self.hub.grant(self.key, allowed.online_scope(), asked_at);
+                }
                 allowed.show(&self.hub, self.session, &self.topic);
                 if allowed.visible.is_some_and(|visible| !self.selection.try_limit_to(visible)) {
                     self.sharing = Err(TOO_MANY.to_owned());

@@ -174,6 +174,7 @@ async fn connect(
     );
     let mailbox = sim_node.routes.mailbox(&permit, Some(attached.session));
     let mailbox = mailbox.expect("there is a route for the path");
+    sim_node.hub.grant_connection(attached.key, &permit);
     if attached.ready_due {
         mailbox.post(Call::Ready);
     } else if attached.resumed {

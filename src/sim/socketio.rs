@@ -209,14 +209,15 @@ impl SocketIoClient {
         let network = Arc::clone(&dialer.network);
         let request = Request::get("/socket.io/?EIO=4&transport=websocket").body(());
         let (head, ()) = request.expect("the request is valid").into_parts();
-        let client = Requester::simulated(head, holder.principal);
         while !self.state.lock().is_dismissed
             && let Some(sim_node) = dialer.dial().await
         {
             // The pipe is unbounded, so that the client never blocks on a write and keeps reading.
             let (near, far) = tokio::io::duplex(usize::MAX);
             let endpoint = sim_node.socket_io.clone().expect("all nodes serve Socket.IO");
-            endpoint.accept(far, client.clone()).await;
+            endpoint
+                .accept(far, Requester::simulated(head.clone(), holder.principal.clone()))
+                .await;
             let mut socket = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
             dialer.run_connection(&sim_node, self.exchange(&mut socket, &network)).await;
             let last = self.state.lock().handle_disconnected(dialer.is_closed());

@@ -174,7 +174,7 @@ impl Broadcast {
     async fn check_write_access(&self) -> Result<(), EmitError> {
         let Some(sender) = &self.sender else { return Ok(()) };
         for topic in self.guarded_topics() {
-            let passed = sender.check_access(&topic, Right::Write).await;
+            let passed = sender.check_room(&topic, Right::Write).await;
             passed.map_err(|denial| EmitError::Refused { reason: denial.reason().to_string() })?;
         }
         Ok(())
@@ -257,7 +257,7 @@ impl Broadcast {
             .topic(&Room::Named(room.to_owned()))?
             .ok_or(RoomError::TooLong { bytes: room.len() })?;
         if let Some(sender) = self.sender.as_ref().filter(|_| shared_topic(room).is_some()) {
-            sender.check_access(topic.name(), Right::Read).await.map_err(|_| RoomError::Refused)?;
+            sender.check_room(topic.name(), Right::Read).await.map_err(|_| RoomError::Refused)?;
         }
         for session in self.chosen_sessions()? {
             topic.add(session).await?;

@@ -67,7 +67,8 @@ impl Namespace {
     }
 
     /// Sets the function that decides whether a client may connect. It is called each time that a client
-    /// connects, also when it recovers.
+    /// connects, also when it recovers, and every 30 to 36 s with the same `auth`. If it refuses then, the client must
+    /// connect again.
     ///
     /// Clients of other transports must pass it too, with an empty `auth`, for each request. So must a socket that
     /// joins the namespace's path as a room, or emits to it.

@@ -117,7 +117,7 @@ impl Socket {
     ///
     /// A room whose name begins with a slash is the topic with that name, which clients of all transports share.
     /// The client must pass the [guards](crate::Builder::authorize) of that topic, so the name may come from it. A
-    /// topic without any guard is open to it.
+    /// topic that has neither a guard nor a route is refused.
     ///
     /// # Errors
     ///
@@ -311,7 +311,9 @@ pub enum RoomError {
     #[error("invalid room: {0}")]
     Name(#[from] InvalidTopicName),
     /// The room is a topic that the client may not read.
-    #[error("the client may not read this topic")]
+    #[error(
+        "the client may not read this topic: its guard refuses, or it has none. A room that begins with a slash is a topic"
+    )]
     Refused,
     /// The name of the room is too long. Trying again does not help.
     #[error(

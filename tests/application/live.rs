@@ -26,6 +26,8 @@ mod maps;
 #[cfg(feature = "sim")]
 mod private_events;
 #[cfg(feature = "sim")]
+mod renewals;
+#[cfg(feature = "sim")]
 mod second_runs;
 mod sign_in;
 #[cfg(feature = "sim")]

@@ -51,6 +51,24 @@ async fn start(name: &str) -> (Place, Node) {
     (place, node)
 }
 
+#[tokio::test]
+#[ignore = "full tier: waits for a grant to end"]
+async fn a_bare_websocket_is_closed_once_its_guard_refuses() {
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+    static IS_REMOVED: AtomicBool = AtomicBool::new(false);
+    let place = Place::new("bare-removed");
+    let builder = place.node().websocket("/bare", Listener).authorize("/bare", async |_| {
+        if IS_REMOVED.load(SeqCst) { Err(exosphere::Refusal::new("removed")) } else { Ok(()) }
+    });
+    let node = builder.start().await.unwrap();
+    let socket = Client::bare(serve(&node), "/bare").await;
+
+    IS_REMOVED.store(true, SeqCst);
+
+    assert_eq!(socket.closed().await, 1001);
+}
+
 /// Goal: the Rust client renews its credential in time, again and again. The application notices nothing and
 /// misses nothing.
 #[cfg(feature = "client")]

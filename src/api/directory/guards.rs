@@ -14,11 +14,15 @@ use crate::{
     },
     base::{logging::error, message_of},
     hub::{
-        Call, Denial, DryRun, Granted, GuardedRoute, Intent, Requester, Right, RouteGuards, Visit,
+        AccessPermit, Call, Denial, DryRun, Granted, GuardedRoute, Intent, RefusalCause,
+        RefusedClient, Requester, Right, RouteGuards, Visit,
     },
     id::{SessionId, TopicName},
     proto::{Close, CloseReason},
 };
+
+const NOT_A_ROOM: &str = "a room that begins with a slash is a topic, and this one is not open to clients: cover \
+    it with `App::channel` or `Builder::authorize`, or use `join_topic` and `to_topic` for a name that you trust";
 
 impl RouteGuards for Arc<ClusterLookup> {
     /// Returns the pattern of the route that matches `topic`, and whether its handler has a guard. `None` if no route
@@ -93,6 +97,26 @@ impl RouteGuards for Arc<ClusterLookup> {
     }
 }
 
+impl ClusterLookup {
+    /// Asks the gate whether a client has `right` in a topic that it may have named as a Socket.IO room. Refuses a
+    /// topic that has neither a guard nor a route, because that is the server's own.
+    pub(crate) async fn admit_to_room(
+        self: &Arc<Self>,
+        requester: &Requester,
+        topic: &TopicName,
+        right: Right,
+    ) -> Result<AccessPermit, Denial> {
+        let gate = self.hub.gate();
+        if gate.covers(topic) || self.route_of(topic).is_some() {
+            return gate.admit(&self.hub, self, requester, topic, Intent::Further(right)).await;
+        }
+        let principal = requester.holder().principal.clone();
+        let subject =
+            RefusedClient { topic: Some(topic.clone()), principal, ..RefusedClient::default() };
+        Err(gate.refusals().refuse(&subject, Denial::new(RefusalCause::Guard, NOT_A_ROOM)))
+    }
+}
+
 /// A client without a session, for whom `ready` was called. Dropping this calls `disconnect`.
 struct DryRunVisit {
     session: Session,
@@ -132,6 +156,12 @@ impl Session {
         hub.gate().admit(hub, directory, &requester, topic, intent).await.map(drop)
     }
 
+    /// Does the same as [`check_access`](Self::check_access), for a topic that is named as a Socket.IO room.
+    #[cfg(feature = "socketio")]
+    pub(crate) async fn check_room(&self, topic: &TopicName, right: Right) -> Result<(), Denial> {
+        self.directory().admit_to_room(&self.requester(), topic, right).await.map(drop)
+    }
+
     /// Joins a topic that the client may have named, if the gate agrees. Returns `None` if the gate refuses. The gate
     /// is asked again each time that the client reconnects.
     ///
@@ -145,9 +175,8 @@ impl Session {
         let (directory, hub, id) = (self.directory(), self.hub(), self.id());
         loop {
             let key = hub.read(|core| core.attachment_of(id));
-            let intent = Intent::Further(Right::Read);
             let permit =
-                hub.gate().admit(hub, directory, &self.requester(), topic, intent).await.ok()?;
+                directory.admit_to_room(&self.requester(), topic, Right::Read).await.ok()?;
             let joined = hub.effect(|core, now| {
                 let resume_point = None;
                 core.join_from(id, topic, Choice::ROOM, resume_point, now)?;
@@ -156,6 +185,9 @@ impl Session {
                 }
                 Ok(())
             });
+            if let Some(key) = key {
+                hub.grant_reading(key, &permit);
+            }
             if permit.validity(hub).is_valid() {
                 return Some(joined.map_err(Into::into));
             }

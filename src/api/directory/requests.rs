@@ -16,7 +16,7 @@ use crate::{
     server,
 };
 
-/// The latest request of each session whose client may name further topics. Each lasts as long as the session's
+/// The latest request of each session that guards may be asked about. Each lasts as long as the session's
 /// mailbox. They are boxed, so that the map's empty places take little memory.
 #[derive(Default)]
 pub(crate) struct LatestRequests(Mutex<FxHashMap<SessionId, Box<LatestRequest>>>);

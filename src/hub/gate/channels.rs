@@ -2,7 +2,13 @@
 //! the channel's handlers.
 #![cfg_attr(not(feature = "live"), allow(dead_code, reason = "only an `App` has such guards"))]
 
-use std::{any::Any, collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    collections::BTreeSet,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::Notify;
@@ -11,7 +17,7 @@ use super::{Access, Denial, Requester, Right, run_guard_within};
 use crate::{
     hub::ChannelKinds,
     id::{Principal, TopicName},
-    proto::Close,
+    proto::{Close, Scope},
 };
 
 /// How long a new connection waits for the guard of who is online.
@@ -29,8 +35,16 @@ pub(crate) struct Allowed {
     pub(crate) granted: Option<Arc<dyn Any + Send + Sync>>,
     /// What presence shows of the client, as a JSON object.
     pub(crate) shown: Option<String>,
-    /// The only users whom the client may see online.
+    /// The only users whom the client may see online. `None` if it may see all.
     pub(crate) visible: Option<BTreeSet<Principal>>,
+}
+
+impl Allowed {
+    /// Returns the scope of this answer about who is online. Another list of users has another one.
+    pub(crate) fn online_scope(&self) -> Scope {
+        let visible = BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.visible);
+        Scope::Online { visible }
+    }
 }
 
 /// Runs the guards of all mounted applications.

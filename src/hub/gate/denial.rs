@@ -323,7 +323,7 @@ impl Denial {
     }
 
     /// Returns the reason for operators.
-    pub(super) fn explanation(&self) -> &str {
+    pub(crate) fn explanation(&self) -> &str {
         self.0.fault.as_deref().unwrap_or(&self.0.close.reason)
     }
 }

@@ -1,5 +1,7 @@
 //! Admits a client to the inbox of its own user, which has no path and no guard.
 
+use std::sync::Arc;
+
 use super::{AccessPermit, Denial, Gate, Intent, Requester, RouteGuards};
 use crate::{
     hub::Hub,
@@ -14,7 +16,7 @@ impl Gate {
     /// The client is no longer that user, or a limit refuses it.
     pub(crate) async fn admit_to_inbox(
         &self,
-        hub: &Hub,
+        hub: &Arc<Hub>,
         routes: &dyn RouteGuards,
         requester: &Requester,
         inbox: &TopicName,

@@ -30,6 +30,8 @@ pub(crate) struct AccessPermit {
     /// True if it is for a further topic of a session. A sign-out or a recheck finds that session by itself, so the age of
     /// its request does not matter.
     pub(super) has_session: bool,
+    /// When the guards were asked, if they have granted the right to read and may answer otherwise later.
+    pub(super) reads_since: Option<Instant>,
 }
 
 /// Whether a permit still proves what it did.
@@ -76,6 +78,7 @@ impl AccessPermit {
             allowed: None,
             removals: None,
             has_session: false,
+            reads_since: None,
         }
     }
 
@@ -142,6 +145,10 @@ impl AccessPermit {
     /// Returns what the guard has allowed, if the topic is a channel of an `App`.
     pub(crate) fn allowed(&self) -> Option<&Arc<Allowed>> {
         self.allowed.as_ref()
+    }
+
+    pub(in crate::hub) fn reads_since(&self) -> Option<Instant> {
+        self.reads_since
     }
 
     /// Returns whether the client's access may have changed since the gate was asked.

@@ -28,6 +28,8 @@ pub(crate) struct Requester {
     /// The request, with its credentials.
     head: Arc<Parts>,
     kept: KeptRequest,
+    /// When the request came. `None` if there was none.
+    arrived: Option<Instant>,
     /// How many rechecks the node knew when the request arrived. The highest number until its first sign-in.
     known_rechecks: u64,
     /// The other end of the client's connection, if the node's own server has accepted it.
@@ -72,6 +74,7 @@ impl Requester {
             holder,
             head,
             kept: KeptRequest::No,
+            arrived: Some(clock::now()),
             known_rechecks: u64::MAX,
             address,
             auth: None,
@@ -86,6 +89,7 @@ impl Requester {
     pub(crate) fn without_request(principal: Option<Principal>) -> Self {
         let mut requester = Self::new(Arc::clone(&NO_REQUEST), None, None);
         requester.holder.principal = principal;
+        requester.arrived = None;
         requester
     }
 
@@ -230,6 +234,14 @@ impl Requester {
 
     pub(super) fn is_identified_for(&self, topic: &TopicName) -> bool {
         self.identified_for.as_ref() == Some(topic)
+    }
+
+    pub(super) fn identified_for(&self) -> Option<&TopicName> {
+        self.identified_for.as_ref()
+    }
+
+    pub(super) fn arrived(&self) -> Option<Instant> {
+        self.arrived
     }
 
     pub(crate) fn holder(&self) -> &Holder {

@@ -22,8 +22,8 @@ impl Builder {
     ///
     /// The guard is asked when a client connects or comes back, and for each poll and POST. For a connection in both
     /// directions it is asked twice: for reading, and for writing. A client that may only read stays connected, and
-    /// its messages are refused. For the topic of the connection's own path, an answer holds until the client
-    /// connects again. To end access sooner, see [`Topic::remove_person`](crate::Topic::remove_person). What the
+    /// its messages are refused. While a connection is open, the guard is asked again every 30 to 36 s: always for a
+    /// path that the client may write to, and otherwise while the topic has messages. To end access sooner, see [`Topic::remove_person`](crate::Topic::remove_person). What the
     /// application does itself is not checked.
     ///
     /// A channel's guard is asked when the client subscribes, and again for each push, after a reconnect, and when

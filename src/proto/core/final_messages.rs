@@ -46,6 +46,11 @@ impl Core {
                 // If the reader is lent to a `LiveTopic`, read from where it was before that.
                 attachment.forget_loan();
                 attachment.set_paused(&[], |topic| self.replica.topics().get(topic));
+                if let Some(now) = self.now {
+                    // No guard can be asked any more, so only the topics with a lapsed grant are left out.
+                    attachment.has_one_order = false;
+                    attachment.review(|topic| self.replica.topics().get(topic), now);
+                }
             }
             self.read_into(key, BUDGET, &mut batch);
         } else if let Some(attachment) = self.attachments.get_mut(key) {

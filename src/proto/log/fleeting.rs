@@ -97,6 +97,20 @@ impl<const MAX: usize, const MAX_BYTES: usize> FleetingQueue<MAX, MAX_BYTES> {
         self.0.is_empty()
     }
 
+    pub(in crate::proto) fn has_topic(&self, topic: &TopicName) -> bool {
+        self.0.iter().any(|message| message.entry.topic() == topic)
+    }
+
+    /// Removes the messages of the topics that `is_chosen` accepts, and returns them as a queue.
+    pub(in crate::proto) fn split_off(&mut self, is_chosen: impl Fn(&TopicName) -> bool) -> Self {
+        Self(self.0.extract_if(.., |message| is_chosen(message.entry.topic())).collect())
+    }
+
+    /// Puts back the messages that were [split off](Self::split_off).
+    pub(in crate::proto) fn append(&mut self, mut other: Self) {
+        self.0.append(&mut other.0);
+    }
+
     /// Dequeues as many messages as the budget `left` allows, and deducts them from it.
     pub(in crate::proto) fn take(&mut self, left: &mut Budget) -> impl Iterator<Item = Fleeting> {
         let fits = |message: &&Fleeting| {

@@ -14,6 +14,7 @@
 //! the core's lock. `unmarked` means that something was handed out since the last mark.
 
 mod reader;
+mod review;
 
 use std::time::Instant;
 
@@ -23,6 +24,7 @@ use self::reader::{ReadPermission, Reader};
 use super::{
     batch::{Batch, Budget, Gap, Mark},
     confirmation::{OwedMarks, PartialConfirmation},
+    grants::{Grants, Scope, Standing},
     live_topic::LentReader,
     log_reader::LogReader,
 };
@@ -60,6 +62,11 @@ pub(in crate::proto) struct Attachment {
     /// Most clients read one topic.
     readers: SmallVec<Reader, 1>,
     pub(in crate::proto) outcomes: OutcomeReader,
+    pub(in crate::proto) grants: Grants,
+    /// True if all topics must wait while one waits for its guard.
+    pub(in crate::proto) has_one_order: bool,
+    /// True if something waited for a guard at the last review.
+    awaits_guard: bool,
     /// The index of the reader to serve first. It rotates, so that a busy topic cannot starve the others.
     next_reader_index: usize,
     /// The positions that `last_mark` confirms, while that mark is outstanding.
@@ -129,6 +136,9 @@ impl Attachment {
             evidence: claim,
             readers: SmallVec::new(),
             outcomes: OutcomeReader::default(),
+            grants: Grants::default(),
+            has_one_order: false,
+            awaits_guard: false,
             next_reader_index: 0,
             marked: None,
             last_mark: Mark::default(),
@@ -165,6 +175,9 @@ impl Attachment {
     pub(in crate::proto) fn follow(&mut self, topic: TopicKey, member: &Membership) -> bool {
         let permission =
             if member.is_gated() { ReadPermission::Held } else { ReadPermission::NotRequired };
+        if permission == ReadPermission::NotRequired {
+            self.grants.remove(Scope::Topic(topic));
+        }
         match self.readers.iter().position(|reader| reader.topic == topic) {
             Some(at) => {
                 let reader = &mut self.readers[at];
@@ -200,6 +213,7 @@ impl Attachment {
                     lost_before_join: None,
                     is_lent: false,
                     permission,
+                    standing: Standing::Fresh,
                     is_paused: false,
                     owed: OwedMarks::default(),
                 });
@@ -265,6 +279,7 @@ impl Attachment {
     /// Stops reading `topic`.
     pub(in crate::proto) fn unfollow(&mut self, topic: TopicKey) {
         self.readers.retain(|reader| reader.topic != topic);
+        self.grants.remove(Scope::Topic(topic));
         if let Some(marked) = &mut self.marked {
             marked.retain(|(key, _)| *key != topic); // Another topic may get this key.
         }
@@ -356,7 +371,7 @@ impl Attachment {
     /// Adds the next messages to `batch`, up to `budget`. If `only_reported` is set, reads only the
     /// topics in which the client has reported its position.
     ///
-    /// Queued gaps of joined topics come first, and fleeting messages last. Held and paused readers are
+    /// Queued gaps of joined topics come first, and fleeting messages last. Held, lapsed and paused readers are
     /// skipped. The topics take turns: when the budget ends, the next call starts at the following one, unless the
     /// session is leaving the current one. `topic_batch_streak` counts the consecutive batches from one topic.
     pub(in crate::proto) fn read<'a>(
@@ -377,6 +392,7 @@ impl Attachment {
             let reader = &mut self.readers[at];
             if only_reported && !reader.has_client_position
                 || reader.permission == ReadPermission::Held
+                || reader.standing == Standing::Lapsed
                 || reader.is_paused
             {
                 continue;
@@ -402,8 +418,11 @@ impl Attachment {
         self.unmarked_messages += batch.entries.len() as u64;
         self.unmarked |= !batch.entries.is_empty() || !batch.gaps.is_empty();
         if !self.fleeting.is_empty() && !self.holds_fleeting {
+            let waiting = self.split_off_waiting_fleeting(&topic);
             batch.fleeting.extend(self.fleeting.take(&mut left).map(|fleeting| fleeting.entry));
+            self.fleeting.append(waiting);
         }
+        batch.is_partial |= self.awaits_guard;
         batch.more |= !left.has_room();
     }
 
@@ -469,7 +488,9 @@ impl Attachment {
         let has_all = reader.log.cursor == log.end() && reader.log.given.includes(log.lost());
         let (session, mark, from) = (self.session, self.last_mark, reader.log.cursor);
         let lent = LentReader { key, session, mark, from, next: from, is_interrupted: false };
-        let is_open = reader.until.is_none() && reader.permission != ReadPermission::Held;
+        let is_open = reader.until.is_none()
+            && reader.permission != ReadPermission::Held
+            && reader.standing == Standing::Fresh;
         let may_lend = self.waiting && has_all && is_open && !reader.is_paused && !self.is_lent();
         may_lend.then_some((lent, &reader.log.given))
     }

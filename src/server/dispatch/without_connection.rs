@@ -8,7 +8,9 @@ use http_body::Body as HttpBody;
 
 use super::{Answer, BODY_TIMEOUT, Server, queries::queried_channel};
 use crate::{
-    hub::{AccessPermit, Call, Denial, Intent, Requester, Validity, shared_state::LoadRequest},
+    hub::{
+        AccessPermit, Call, Denial, Intent, Requester, Right, Validity, shared_state::LoadRequest,
+    },
     id::{SessionId, TopicName},
     proto::wire::MAX_MESSAGE_BYTES,
     server::{
@@ -42,7 +44,10 @@ impl Server {
             let permit = self.admit_request(negotiation, requester, path, Intent::Read).await?;
             let session = self.find_session(negotiation, path).await;
             let topic = match history::requested_channel(parts) {
-                Some(name) => self.admit_reader(session, &permit, &name).await?.topic().clone(),
+                Some(name) => {
+                    let intent = Intent::Further(Right::Read);
+                    self.admit_reader(session, &permit, &name, intent).await?.topic().clone()
+                }
                 None => path.clone(),
             };
             let (read, before) = ((&permit, &topic), negotiation.position.as_ref());
@@ -103,7 +108,7 @@ impl Server {
         // Without its session, the client may be another user than it believes.
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
-        let reader = self.admit_reader(Some(session), &permit, name).await?;
+        let reader = self.admit_reader(Some(session), &permit, name, Intent::Load).await?;
         if self.hub.gate().channels.has_map(reader.topic()) {
             history::state::catch_up_with_map(
                 &self.hub,
@@ -121,7 +126,7 @@ impl Server {
             if let Validity::NeedsNewRequest(denial) = validity {
                 return Err(denial.into());
             }
-            self.admit_reader(Some(session), &permit, name).await?;
+            self.admit_reader(Some(session), &permit, name, Intent::Load).await?;
         }
         Ok(response)
     }
@@ -152,8 +157,9 @@ impl Server {
         session: Option<SessionId>,
         permit: &AccessPermit,
         name: &str,
+        intent: Intent,
     ) -> Result<AccessPermit, Denial> {
-        let admitted = self.application.admit_reader(permit, name).await;
+        let admitted = self.application.admit_reader(permit, name, intent).await;
         if let (Some(session), Err(denial)) = (session, &admitted) {
             self.hub.end_refused_subscription(session, denial);
         }

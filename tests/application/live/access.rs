@@ -114,7 +114,11 @@ async fn presence_shows_an_attribute_only_in_the_channel_that_has_set_it() {
 #[tokio::test]
 async fn only_those_who_pass_its_guard_see_who_is_online() {
     async fn staff(user: Principal) -> Result<Allow> {
-        if user.as_str() == "ana" { Ok(Allow::read()) } else { refuse("staff_only", "No.") }
+        match user.as_str() {
+            "ana" => Ok(Allow::read().see_everybody()),
+            "cid" => Ok(Allow::read()),
+            _ => refuse("staff_only", "No."),
+        }
     }
     let place = Place::new("live-online");
     let (_node, addr) = start(&place, app().online(staff)).await;
@@ -126,6 +130,12 @@ async fn only_those_who_pass_its_guard_see_who_is_online() {
 
     let mut ana = Page::open(addr, "user=ana&X-Exosphere-Presence=1").await;
     ana.find(|frame| is_presence(frame) && frame["count"] == 2).await;
+
+    // The guard has named nobody.
+    for query in ["user=cid&X-Exosphere-Presence=1", "user=cid&X-Exosphere-Presence=[%22ana%22]"] {
+        let seen = Page::open(addr, query).await.find(is_presence).await;
+        assert_eq!(json!([seen["count"], seen["people"]]), json!([0, []]));
+    }
 }
 
 #[tokio::test]
@@ -135,7 +145,7 @@ async fn a_guard_for_who_is_online_is_asked_again_after_it_has_failed() {
         if IS_AWAY.swap(false, std::sync::atomic::Ordering::Relaxed) {
             return Err("the database is away".into());
         }
-        Ok(Allow::read().show("name", "Ana"))
+        Ok(Allow::read().show("name", "Ana").see_everybody())
     }
     let place = Place::new("live-online-again");
     let (_node, addr) = start(&place, app().online(flaky)).await;

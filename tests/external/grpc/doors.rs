@@ -262,6 +262,46 @@ async fn a_guard_that_refuses_a_subscriber_ends_its_subscription_on_a_stream() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: waits for a grant to end"]
+async fn a_removed_member_loses_its_subscription_without_a_recheck_and_another_loses_nothing() {
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+
+    use exosphere::live::{self, Allow, App, Event, Path, State, refuse};
+
+    const TICK: Event<u32> = Event::new("tick");
+    const ROOMS: [&str; 2] = ["/room/7", "/room/8"];
+    async fn member(
+        State(is_removed): State<Arc<AtomicBool>>,
+        Path(id): Path<u32>,
+    ) -> live::Result<Allow> {
+        let is_removed = id == 8 && is_removed.load(SeqCst);
+        if is_removed { refuse("members_only", "No.") } else { Ok(Allow::write()) }
+    }
+    let (place, is_removed) = (Place::new("doors-lapsed"), Arc::new(AtomicBool::new(false)));
+    let app = App::with_state(Arc::clone(&is_removed));
+    let app = app.channel("/room/{id}", live::Channel::new(member));
+    let node = place.node().mount(app).start().await.unwrap();
+    let addr = serve_grpc(&node);
+    let (mut kept, mut lost) = (Call::new(addr).await, Call::new(addr).await);
+    kept.subscribe(Said::new(SUBSCRIBE, ROOMS[0])).await;
+    lost.subscribe(Said::new(SUBSCRIBE, ROOMS[1])).await;
+    is_removed.store(true, SeqCst);
+
+    for second in 0..=40 {
+        for room in ROOMS {
+            node.topic(room).unwrap().emit(TICK, second).await.unwrap();
+        }
+        assert_eq!(kept.next().await.payload, json!(["tick", second]).to_string());
+        let said = lost.next().await;
+        if said.kind == ERROR {
+            return assert_eq!(said.code(), Code::PermissionDenied);
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    panic!("the removed member still hears the room");
+}
+
+#[tokio::test]
 async fn a_recheck_ends_a_stream_after_the_answer_and_a_new_call_resumes() {
     use exosphere::live::{self, App, Caller, signed_in};
 

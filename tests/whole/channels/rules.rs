@@ -2,7 +2,7 @@
 //!
 //! | rule | |
 //! |---|---|
-//! | rights | A client reads or writes only if the guards have agreed, for this connection and for who it is now. Nobody with the right is refused. |
+//! | rights | A client reads or writes only if the guards have agreed, for this connection and for who it is now. It reads nothing 40 s after losing the right, without a recheck. Nobody with the right is refused. |
 //! | once | A channel gets its history and then every message once, in its publisher's order. No gap is false. |
 //! | outcome | Each push goes to its topic. It is handled, or its client is told that it was not. Each call gets its answer, or an error that has a cause. |
 //! | share | What a greedy user does costs others no message. |
@@ -35,6 +35,9 @@ const SPREAD: Millis = 8_000;
 
 /// How long a request, or the answer of a guard that has begun to decide, may be under way.
 const DECIDING: Millis = 6_000;
+
+/// How long a guard's "yes" lasts at most.
+const GRANTED_FOR: Millis = 40_000;
 
 /// All that has happened in a run.
 #[derive(Default)]
@@ -298,11 +301,18 @@ impl Record {
         fences.copied().filter(|fence| *fence <= at).max().unwrap_or(0)
     }
 
-    /// A device must have had the right at some time since the last cut, removal or refused call before the message.
+    /// Returns the earliest time from which a "yes" can still hold. A guard that fails keeps its last answer.
+    fn oldest_grant(&self) -> Millis {
+        let since = self.now().saturating_sub(GRANTED_FOR);
+        let is_failing = matches!(self.health, GuardHealth::RefusesForNow | GuardHealth::Panics);
+        if is_failing || self.failed_until.is_some_and(|until| until >= since) { 0 } else { since }
+    }
+
+    /// A device must have had the right lately, and since the last cut, removal or refused call before the message.
     pub(super) fn check_read(&mut self, device: usize, text: &str) {
         let Some(Published { topic, at, .. }) = self.message(text) else { return };
         let (user, since) = (self.devices[device].user, self.last_fence(device, topic, *at));
-        let since = since.max(self.last_refused_call(device, topic, *at));
+        let since = since.max(self.last_refused_call(device, topic, *at)).max(self.oldest_grant());
         let is_own = !topic.starts_with('@') || *topic == format!("@user/{user}");
         let may = is_own && self.has_had(device, topic, since, Right::Read);
         self.check(may, &format!("rights: device {device} reads {text} of {topic}"));

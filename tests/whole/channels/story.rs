@@ -21,6 +21,7 @@ pub(super) const COUNTED: &[&str] = &[
     "ended",
     "expired",
     "removals",
+    "revocations",
     "remembered",
     "plain",
     "crashes",
@@ -68,6 +69,7 @@ pub(super) fn run(seed: u64, dice: Dice) -> SharedRecord {
     }
     story.keep_pushing();
     story.push_after_removal();
+    story.keep_listening();
     story.finish();
     story.record
 }
@@ -365,6 +367,23 @@ impl Story {
         self.command(device, Command::Push(topic, false));
         self.wait(1_000, 1_000);
         self.devices[device].0.set_delay(Duration::from_millis(1));
+    }
+
+    /// A reader loses a right, which only the database knows. The topic is busy or quiet meanwhile.
+    fn keep_listening(&mut self) {
+        let (device, topic) = (self.below(DEVICES.len()), self.dice.pick(&TOPICS));
+        let user = DEVICES[device];
+        self.now(|| self.record.lock().set_health(GuardHealth::Works));
+        self.now(|| self.record.lock().set_right(user, topic, Right::Write));
+        self.command(device, Command::Subscribe(topic, 0));
+        self.wait(2_000, 2_000);
+        self.say("revocations", format!("{user} loses {topic}, and nobody rechecks"));
+        self.now(|| self.record.lock().set_right(user, topic, Right::None));
+        let pauses = self.dice.pick(&[1, 4]);
+        for _ in 0..pauses {
+            self.wait(41_000 / pauses, 44_000 / pauses);
+            self.publish();
+        }
     }
 
     /// The faults stop. A last message shows whether each channel is alive.

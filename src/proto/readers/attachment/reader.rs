@@ -12,6 +12,7 @@ use crate::{
         readers::{
             batch::{Batch, Budget},
             confirmation::OwedMarks,
+            grants::Standing,
             log_reader::{LogReader, Next, Relevance},
         },
     },
@@ -33,6 +34,8 @@ pub(super) struct Reader {
     /// True while the reader is in a [`LiveTopic`](crate::proto::LiveTopic). `log` lags behind then.
     pub(super) is_lent: bool,
     pub(super) permission: ReadPermission,
+    /// How old its grants were at the last review.
+    pub(super) standing: Standing,
     /// True while the client takes no stored messages of this topic.
     pub(super) is_paused: bool,
     pub(super) owed: OwedMarks,
@@ -62,6 +65,12 @@ impl Reader {
         if was_paused && self.is_overtaken(topic) {
             self.log.cursor = Cursor::default();
         }
+    }
+
+    /// Returns whether a read would find something to look at.
+    pub(super) fn has_news(&self, topic: &TopicState) -> bool {
+        let has_lost = !self.log.given.includes(topic.log.lost());
+        !self.is_paused && (topic.log.read(self.log.cursor).is_some() || has_lost)
     }
 
     /// Returns whether the log dropped messages that the cursor had not reached. A new reader is
