@@ -9,6 +9,7 @@ mod relay;
 mod released;
 mod revisions;
 mod rights;
+mod tenants;
 mod weak;
 
 use std::time::Duration;
