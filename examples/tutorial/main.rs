@@ -67,7 +67,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         .route("/", get(Html(include_str!("page.html"))))
         .fallback_service(node.service());
     let server = node.listen(("127.0.0.1", port))?.app(routes);
-    let control = Control::new().token("ops", Role::Admin, "a-long-random-token");
+    let token = Control::random_token();
+    println!("console: http://127.0.0.1:{}/?token={token}", port + 1000);
+    let control = Control::new().token("ops", Role::Admin, token);
 
     tokio::select! {
         served = server => served?,

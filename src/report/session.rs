@@ -154,7 +154,7 @@ pub(crate) struct ConnectionReport {
 #[cfg_attr(feature = "control", derive(utoipa::ToSchema))]
 #[serde(default)]
 pub(crate) struct RequestReport {
-    /// The part of the URL after the `?`.
+    /// The part of the URL after the `?`, with `***` for each value.
     pub(crate) query: String,
     /// The names and values of the headers.
     pub(crate) headers: Vec<(String, String)>,

@@ -14,6 +14,7 @@ use crate::support::{
 #[cfg(unix)]
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
+    io::{AsyncBufReadExt, BufReader},
     net::TcpStream,
     process::{Child, Command},
     time::sleep,
@@ -52,13 +53,24 @@ fn start(home: &Path, port: u16) -> Child {
         .env("HOME", home)
         .env("USERPROFILE", home)
         .env("XDG_RUNTIME_DIR", home);
-    node.stdout(Stdio::null()).stdin(Stdio::null()).kill_on_drop(true).spawn().unwrap()
+    node.stdout(Stdio::piped()).stdin(Stdio::null()).kill_on_drop(true).spawn().unwrap()
+}
+
+/// Returns the token in the link that a node prints, and discards the rest of its output.
+async fn token_of(node: &mut Child) -> String {
+    let mut lines = BufReader::new(node.stdout.take().unwrap()).lines();
+    loop {
+        if let Some((_, token)) = lines.next_line().await.unwrap().unwrap().split_once("/?token=") {
+            support::spawn(async move { while let Ok(Some(_)) = lines.next_line().await {} });
+            return token.to_owned();
+        }
+    }
 }
 
 /// Returns the number of nodes that an operator sees.
-async fn members(control: SocketAddr) -> usize {
-    let bearer = "Authorization: Bearer a-long-random-token";
-    let answer = request(control, "GET", "/api/v1/cluster", &[bearer], b"").await;
+async fn members(control: SocketAddr, token: &str) -> usize {
+    let bearer = format!("Authorization: Bearer {token}");
+    let answer = request(control, "GET", "/api/v1/cluster", &[&bearer], b"").await;
     let cluster: serde_json::Value = serde_json::from_str(&answer.body).unwrap();
     cluster["nodes"].as_array().unwrap().len()
 }
@@ -67,7 +79,7 @@ async fn members(control: SocketAddr) -> usize {
 async fn three_nodes_of_the_tutorial_exchange_messages() {
     let place = Place::new("tutorial");
     let ports = [port(), port(), port()];
-    let nodes = ports.map(|port| start(place.dir(), port));
+    let mut nodes = ports.map(|port| start(place.dir(), port));
     let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
     within(TIMEOUT, "the three nodes find each other", async {
         for port in ports.iter().flat_map(|port| [*port, port + 1_000]) {
@@ -75,8 +87,9 @@ async fn three_nodes_of_the_tutorial_exchange_messages() {
                 sleep(Duration::from_millis(20)).await;
             }
         }
-        for port in ports {
-            while members(at(port + 1_000)).await != 3 {
+        for (port, node) in ports.iter().zip(&mut nodes) {
+            let token = token_of(node).await;
+            while members(at(port + 1_000), &token).await != 3 {
                 sleep(Duration::from_millis(20)).await;
             }
         }

@@ -545,7 +545,7 @@ async fn other_nodes_show_the_request_of_a_client_without_its_secrets() {
         assert_eq!(answer.status, 400, "{wrong}: {}", answer.body);
     }
     let details = towers[0].get(&format!("/api/v1/sessions/{id}")).await;
-    assert_eq!(details["request"]["query"], "token=***&a=1");
+    assert_eq!(details["request"]["query"], "token=***&a=***");
     let headers = details["request"]["headers"].as_array().unwrap();
     assert!(headers.contains(&json!(["x-tag", "ok"])), "{headers:?}");
     assert!(!details.to_string().contains("x-x"), "{details}");

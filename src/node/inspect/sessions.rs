@@ -304,8 +304,13 @@ impl Node {
     pub(in crate::node) fn request(&self, session: &str) -> Option<RequestReport> {
         let request = self.inner.hub.request_of(session.parse().ok()?)?;
         let headers = request.headers();
+        // Any parameter may be a credential, whatever its name.
+        let parameters = request.query().split('&').map(|pair| match pair.split_once('=') {
+            Some((name, _)) => format!("{name}=***"),
+            None => pair.to_owned(),
+        });
         Some(RequestReport {
-            query: request.query().to_owned(),
+            query: parameters.collect::<Vec<_>>().join("&"),
             headers: headers.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
         })
     }
