@@ -43,6 +43,8 @@ pub struct OlderMessages {
     pub start: String,
     /// Whether there are messages older than this page, and whether they are still kept.
     pub older: Older,
+    /// True if messages are missing among these, because they were lost before they reached the history.
+    pub has_gap: bool,
 }
 
 /// Why a client could not read older messages.
@@ -70,7 +72,8 @@ impl Client {
     /// [start](OlderMessages::start) of another page. `at_most` is 1 to 1,000.
     ///
     /// Each message comes once: on one of these pages, or from [`next`](Self::next). No message is missing between
-    /// them. After [`Event::Expired`](super::Event::Expired), begin with the last page again.
+    /// them, unless a page [has a gap](OlderMessages::has_gap). After [`Event::Expired`](super::Event::Expired),
+    /// begin with the last page again.
     ///
     /// `Builder::history` on the nodes sets how much is kept.
     ///
@@ -139,13 +142,12 @@ impl Channel {
     }
 
     /// Fetches the history of a channel whose topic the client had already. Waits while the client is offline.
-    pub(super) async fn late_history(&self, end: String) -> Option<Vec<Received>> {
+    pub(super) async fn late_history(&self, end: String) -> Option<OlderMessages> {
         let can_answer = |machine: &ClientMachine| {
             (machine.is_live() || machine.is_ended() || !self.hold.is_active()).then_some(())
         };
         self.shared.until(can_answer).await;
-        let page = self.page_reader(self.hold.late_history, Scope::All).read(Some(end)).await;
-        Some(page.ok()?.messages)
+        self.page_reader(self.hold.late_history, Scope::All).read(Some(end)).await.ok()
     }
 
     fn page_reader(&self, at_most: usize, scope: Scope) -> PageReader<'_> {
@@ -170,11 +172,11 @@ enum Scope {
 }
 
 impl PageReader<'_> {
-    /// Returns the page that ends at `end`. Skips pages whose messages the client has all received.
+    /// Returns the page that ends at `end`. Skips pages that have no gap and no new message.
     async fn read(&self, mut end: Option<String>) -> PageResult {
         loop {
             let page = self.read_page(end).await?;
-            if !page.messages.is_empty() || page.older != Older::Kept {
+            if !page.messages.is_empty() || page.has_gap || page.older != Older::Kept {
                 return Ok(page);
             }
             end = Some(page.start); // The client has all of this page already.
@@ -234,9 +236,11 @@ impl PageReader<'_> {
             messages: Vec<&'a RawValue>,
             start: String,
             older: String,
+            #[serde(default)]
+            gap: bool,
         }
         let invalid = || unreachable("the answer is not from a node");
-        let Fields { messages, start, older } =
+        let Fields { messages, start, older, gap } =
             serde_json::from_str(text).map_err(|_| invalid())?;
         let frames = messages.iter().map(|frame| frame.get());
         let messages = match self.scope {
@@ -250,7 +254,7 @@ impl PageReader<'_> {
             "dropped" => Older::Dropped,
             _ => Older::None,
         };
-        Ok(OlderMessages { messages, start, older })
+        Ok(OlderMessages { messages, start, older, has_gap: gap })
     }
 }
 

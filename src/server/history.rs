@@ -170,7 +170,8 @@ fn acknowledged_by<'a>(
     member.until.is_none().then_some(&member.acknowledged)
 }
 
-/// Encodes a page of history as JSON: its messages, the positions of its start and end, and whether older ones exist.
+/// Encodes a page of history as JSON: its messages, the positions of its start and end, whether older ones exist, and
+/// whether it has a gap.
 fn encode(topic: &TopicName, page: &Page) -> String {
     let messages: Vec<_> = page.entries.iter().map(|entry| postman_frame(entry).encode()).collect();
     let messages = messages.join(",");
@@ -178,7 +179,8 @@ fn encode(topic: &TopicName, page: &Page) -> String {
     let start = &page.start;
     let end = &page.end;
     let topic = serde_json::Value::from(topic.as_str());
+    let gap = if page.has_gap { r#","gap":true"# } else { "" };
     format!(
-        r#"{{"messages":[{messages}],"topic":{topic},"start":"{start}","end":"{end}","older":"{older}"}}"#
+        r#"{{"messages":[{messages}],"topic":{topic},"start":"{start}","end":"{end}","older":"{older}"{gap}}}"#
     )
 }

@@ -16,7 +16,7 @@ use super::{
     counts_toward_limits,
 };
 use crate::{
-    client::channels::Hold,
+    client::{OlderMessages, channels::Hold},
     id::TopicName,
     message::{Message, event::Named},
     proto::wire::channels::{OWN_USER, USERS},
@@ -168,12 +168,12 @@ impl ReceiveQueue {
         entries.iter().find(|entry| entry.listener == Some(id))?.history_end.clone()
     }
 
-    /// Puts a listener's fetched history before its queue. Without a page, the listener begins with a gap.
+    /// Puts a listener's fetched history before its queue. Unless that is whole, the listener begins with a gap.
     pub(in crate::client) fn prepend_history(
         &mut self,
         channel: &str,
         id: ListenerId,
-        page: Option<Vec<Received>>,
+        page: Option<OlderMessages>,
     ) {
         let mut entries = self.listeners.by_channel.get_mut(channel).into_iter().flatten();
         let Some(entry) = entries.find(|entry| entry.listener == Some(id)) else { return };
@@ -181,8 +181,8 @@ impl ReceiveQueue {
             return; // The user has changed meanwhile.
         }
         let queue = &mut entry.queue;
-        queue.has_dropped_events |= page.is_none();
-        for event in page.into_iter().flatten().rev().map(Event::Message) {
+        queue.has_dropped_events |= page.as_ref().is_none_or(|page| page.has_gap);
+        for event in page.into_iter().flat_map(|page| page.messages).rev().map(Event::Message) {
             let is_new = queue.events.iter().all(|queued| queued.event != event);
             if is_new && entry.selector.is_match(&event, named(&event).as_ref()) {
                 queue.bytes += bytes_of(&event);

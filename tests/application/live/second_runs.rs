@@ -177,6 +177,25 @@ fn a_latecomer_gets_the_gap_in_its_part_of_a_history() {
     });
 }
 
+#[test]
+fn a_gap_in_a_history_also_shows_on_a_page_and_to_a_further_subscriber() {
+    let room = Channel::new(anyone).on("go", skip_finished_lines).history(History::default());
+    let cluster = cluster_with(room);
+    cluster.run(async {
+        let ana = cluster.connect(0, "/live").await.unwrap();
+        let own = ana.subscribe("/room").await.unwrap();
+        own.call::<()>("go", ()).await.unwrap();
+        heard(&mut own.on(LINE)).await;
+
+        let bob = cluster.connect(1, "/live").await.unwrap();
+        let first = bob.subscribe("/room").await.unwrap();
+        let further = bob.subscribe("/room").history(10).await.unwrap();
+
+        assert_eq!(heard(&mut further.on(LINE)).await, "gap 1 3");
+        assert!(first.history(None, 10).await.unwrap().has_gap);
+    });
+}
+
 #[tokio::test]
 async fn a_post_that_runs_again_repeats_no_event_and_a_warning_names_its_handler() {
     let place = Place::new("live-second-run");
