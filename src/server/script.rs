@@ -145,10 +145,12 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/outbox/window.js"),
     include_str!("script/parts/outbox/questions.js"),
     include_str!("script/parts/outbox/giving-up.js"),
+    include_str!("script/parts/outbox/unload-guard.js"),
     include_str!("script/parts/channel/missing.js"),
     include_str!("script/parts/client/page-exit.js"),
     include_str!("script/parts/client/token.js"),
     include_str!("script/parts/common.js"),
+    include_str!("script/parts/json.js"),
     include_str!("script/parts/plug.js"),
     include_str!("script/parts/api.js"),
 ];

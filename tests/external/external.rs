@@ -15,6 +15,7 @@ mod contract;
 mod gate;
 mod grpc;
 mod login;
+mod page_defaults;
 mod postgres;
 mod pushes;
 mod released;

@@ -1,6 +1,8 @@
 // Type declarations for `exosphere.js`, as a global and as a module.
 //
 // Most pages need only `connect`, `subscribe`, `call` and `on`. `push`, `ask` and `onMessage` are for raw routes.
+//
+// In all JSON, an integer beyond 2^53 is read as a `bigint`, and a `bigint` is written as an exact number.
 
 /**
  * Connects to a path on one of these nodes. Relative URLs are relative to the page.
@@ -306,7 +308,7 @@ export type Level = "local" | "replicated" | "disk";
 export type Transport = "websocket" | "sse" | "long-polling";
 
 /** Text, bytes, or any value that JSON can express. The handler receives such a value as JSON text. */
-export type Outgoing = string | ArrayBuffer | ArrayBufferView | object | number | boolean | null;
+export type Outgoing = string | ArrayBuffer | ArrayBufferView | object | number | bigint | boolean | null;
 
 /** A type that the compiler takes from the caller's type argument only. */
 type Unguessed<T> = [T][T extends unknown ? 0 : never];
@@ -440,6 +442,8 @@ export interface History<In = Incoming> {
   start: string;
   /** What is older than this page: `kept` messages, messages that were `dropped`, or `none`. */
   older: "kept" | "dropped" | "none";
+  /** True if messages are missing among these. `onError` then gets an error with the code "gap". */
+  hasGap: boolean;
 }
 
 /** Some older events of a channel, the oldest first. */
@@ -481,7 +485,8 @@ export interface Presence<Who = Person> {
  * - `reconnecting`: the connection is lost, and the client makes another one.
  * - `offline`: the same, and the browser reports that there is no network.
  * - `expired`: the client was away for too long and has a new session. It misses what was published to its path
- *   meanwhile. Its channels come back by themselves.
+ *   meanwhile. With `onMessage`, that is also reported as a gap, unless the client has both `onState` and `onGap`.
+ *   Its channels come back by themselves.
  * - `unauthorized`: a node answers with 401, so the user must sign in again. The client keeps trying, and `renew`
  *   tries at once. A ticket that is valid only once has the same effect where no WebSocket gets through.
  * - `superseded`: another connection took the session over, and this client begins a new one.
@@ -522,6 +527,8 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
    * Called when this client may have missed messages, for example because a limit was reached, or because all nodes
    * have restarted. Also called when the node cannot tell whether messages were lost. This can happen after a topic's
    * entire history has expired, because nodes remember only the last 4,096 expired topics.
+   *
+   * Without this, `onError` gets an error with the `code` "gap" and the `topic`.
    */
   onGap?(gap: Gap): void;
   /**
@@ -564,6 +571,11 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
    * also reconnects. The interval begins again while a long transfer holds up the line. Defaults to 5000.
    */
   ackInterval?: number;
+  /**
+   * By default, the browser asks the user before it unloads a page with calls or pushes that are neither acknowledged
+   * nor saved by `persist`. If true, it does not ask, and those are lost without a sign.
+   */
+  loseCallsOnUnload?: boolean;
 }
 
 export interface Options<In = Incoming, Out = Outgoing, Fleeting = In> extends PostmanOptions<In, Out, Fleeting> {
@@ -717,7 +729,7 @@ export interface StateOptions<Value> {
   keepFor?: number;
   /** Called with each new view. */
   onChange?(view: StateView<Value>): void;
-  /** Called if listeners may have missed events. The state itself misses nothing. */
+  /** Called if listeners may have missed events. Without this, that is an error. The state itself misses nothing. */
   onGap?(gap: Gap): void;
   /** Called for the state's errors, in place of the client's `onError`. */
   onError?(error: any): void;

@@ -46,10 +46,12 @@ const PARTS = [
   "outbox/window",
   "outbox/questions",
   "outbox/giving-up",
+  "outbox/unload-guard",
   "channel/missing",
   "client/page-exit",
   "client/token",
   "common",
+  "json",
   "plug",
   "api",
 ];

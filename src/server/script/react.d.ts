@@ -39,7 +39,7 @@ export function ExosphereProvider(props: {
    * The id of the signed-in user, or null or undefined for nobody. From the first render with another one, no hook
    * returns anything of the user before, and the client connects again with the current credentials.
    */
-  user?: string | number | null | undefined;
+  user?: string | number | bigint | null | undefined;
   children?: ReactNode;
 }): ReactElement;
 
@@ -59,6 +59,11 @@ export interface UsedChannel<In = Incoming, Out = Outgoing, FleetingOut = Out>
   events: StoredEvent<In>[];
   /** The last messages of a raw route, in the same order. */
   messages: (Info & { message: In })[];
+  /**
+   * True once these lists may lack something in between. With the option `history`, a gap lets them begin again with
+   * the history, so this is true only if that has a gap itself.
+   */
+  hasGap: boolean;
 }
 
 /** How `useChannel` pages back through the channel's history. */
@@ -83,7 +88,7 @@ export interface UseChannelOptions<In = Incoming, Fleeting = In, Who = Person> e
 export interface UseStateOptions<T = unknown> {
   /** Listeners by the name of their event. They may be other functions in each render. */
   on?: EventListeners<T>;
-  /** Called if listeners may have missed events. The state itself misses nothing. */
+  /** Called if listeners may have missed events. Without this, that is an error. The state itself misses nothing. */
   onGap?(gap: import("./exosphere.js").Gap): void;
   /** How many of the newest rows of a list this hook wants. Defaults to 50. */
   rows?: number;

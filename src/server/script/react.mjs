@@ -42,6 +42,7 @@ const FIRST_NAMED = new WeakMap();
 const CALLBACKS = [
   "onMessage",
   "onGap",
+  "beforeGap",
   "onFleeting",
   "onError",
   "onState",
@@ -61,7 +62,7 @@ const CALLBACKS = [
 const OLDER_EVENTS = 50;
 const PAGE_LIMIT = 1000;
 
-const FIRST_VIEW = { state: "subscribing", error: null, messages: [], events: [], hasOlder: false };
+const FIRST_VIEW = { state: "subscribing", error: null, messages: [], events: [], hasOlder: false, hasGap: false };
 /** @type {import("./exosphere.js").StateView<any>} */
 const LOADING = {
   state: undefined,
@@ -160,6 +161,7 @@ export function useChannel(topic, options = {}) {
           if (id !== undefined) reading.add("events", { ...event, id, order });
           return callListener(event, info);
         },
+        beforeGap: () => reading.handleGap(),
         onState: (/** @type {any} */ state, error = null) => {
           if (state === "subscribed") reading.hasOlder ??= !channel.bookmark().hasAllHistory;
           reading.show({ state, error });
@@ -176,18 +178,23 @@ export function useChannel(topic, options = {}) {
   }, [client, reading, latest, wantsPresence, callListener]);
   // Never show what belongs to the topic or the user before.
   const view = shown?.reading === reading && !hasEnded(scope) ? shown.view : FIRST_VIEW;
-  const { state, error, messages, events, hasOlder } = view;
+  const { state, error, messages, events, hasOlder, hasGap } = view;
   const most = keep > 0 ? keep + reading.extra : 0;
   const lists = { events: useLast(events, most), messages: useLast(messages, most) };
   const paging = { older: reading.older, hasOlder: keep > 0 && (hasOlder || messages.length > most) };
-  return /** @type {any} */ ({ state, error, ...lists, ...paging, ...binding.calls, ...binding.actions });
+  return /** @type {any} */ ({ state, error, hasGap, ...lists, ...paging, ...binding.calls, ...binding.actions });
 }
 
 /** @type {typeof import("./react.js").usePresence} */
 export function usePresence(topic) {
   const { scope } = useProvided();
   const [seen, setSeen] = useState(null);
-  const { state, error, push } = useChannel(topic, { keep: 0, onPresence: (presence) => setSeen({ presence, push }) });
+  const { state, error, push } = useChannel(topic, {
+    keep: 0,
+    onPresence: (presence) => setSeen({ presence, push }),
+    // A presence is always whole.
+    onGap() {},
+  });
   // This hook returns no error, so a wrong topic would otherwise go unnoticed.
   useEffect(() => {
     if (state === "refused") console.warn(`exosphere: there is no presence of ${topic}: ${error.message}`);
@@ -204,7 +211,8 @@ export function usePresence(topic) {
  */
 export function useQuery(channel, name, data) {
   const query = channel?.query;
-  const json = JSON.stringify(data ?? null);
+  const json = JSON.stringify(data ?? null, (_, part) => (typeof part === "bigint" ? { bigint: `${part}` } : part));
+  const latestData = useLatest(data ?? null);
   const [reloads, runAgain] = useReducer((count) => count + 1, 0);
   // A user who gains or loses access gets another answer.
   const isRefused = (channel?.status ?? channel?.state) === "refused";
@@ -222,7 +230,7 @@ export function useQuery(channel, name, data) {
       setLast({ run, ...result });
       if (own.isOutdated) runAgain();
     };
-    run.query(run.name, JSON.parse(run.json), { signal: running.signal }).then(
+    run.query(run.name, latestData.current, { signal: running.signal }).then(
       (/** @type {any} */ answer) => show({ answer }),
       (/** @type {Error} */ error) => show({ error }),
     );
@@ -230,7 +238,7 @@ export function useQuery(channel, name, data) {
       running.abort();
       open.current = null;
     };
-  }, [run]);
+  }, [run, latestData]);
   // If a reload aborted the open run, frequent reloads would let none finish.
   const reload = useCallback(() => (open.current === null ? runAgain() : void (open.current.isOutdated = true)), []);
   const isDone = last?.run === run;
@@ -260,9 +268,9 @@ export function useSharedState(topic, given, { rows, keepFor, on, onGap } = {}) 
   const binding = useMemo(() => new TopicBinding(scope, topic ?? null, follow), [scope, topic]);
   const latest = useLatest(binding);
   // A render for another topic may have reducers for another type, and other hooks may share this one's copy.
-  const own = useMemo(() => ({ binding, reducers, rows, keepFor, onGap, group: null }), [binding]);
+  const own = useMemo(() => ({ binding, reducers, rows, keepFor, on, onGap, group: null }), [binding]);
   useInsertionEffect(() => {
-    Object.assign(own, { reducers, rows, keepFor, onGap });
+    Object.assign(own, { reducers, rows, keepFor, on, onGap });
     own.group?.offer(reducers);
   });
   // A hook whose reducers come to differ from those of its group gets a copy of its own, and keeps it.
@@ -283,7 +291,11 @@ export function useSharedState(topic, given, { rows, keepFor, on, onGap } = {}) 
       keepFor: own.keepFor,
       onEvent: (/** @type {any} */ event, /** @type {object} */ info) =>
         latest.current === binding && !binding.scope.isOver && callListener(event, info),
-      onGap: (/** @type {any} */ gap) => latest.current === binding && own.onGap?.(gap),
+      get onGap() {
+        if (latest.current !== binding) return () => {};
+        // Without `onGap`, the client reports an error. A hook without listeners has missed nothing.
+        return own.onGap ?? (Object.values(own.on ?? {}).some(Boolean) ? undefined : () => {});
+      },
       onChange: (/** @type {any} */ view) => latest.current === binding && setShown({ binding, view }),
     });
     return () => {
@@ -315,6 +327,8 @@ class Reading {
   #start = undefined;
   /** @type {Promise<void> | null} */
   #loading = null;
+  /** How often the lists have begun again. A page that was requested before must not join them. */
+  #restarts = 0;
   #setShown;
 
   /**
@@ -333,8 +347,20 @@ class Reading {
     const wanted = typeof count === "number" ? count : OLDER_EVENTS;
     if (!Number.isInteger(wanted) || wanted < 1) throw new RangeError("`older` needs a whole number, at least 1");
     if (this.binding.channel === null || this.keep === 0) return;
-    await (this.#loading ??= this.#loadOlder(wanted).finally(() => (this.#loading = null)));
+    await (this.#loading ?? this.#load(wanted));
   };
+
+  /** Begins the lists again with the history, as after a reload. Without a history, they stay, and have a gap. */
+  handleGap() {
+    if (this.history === 0 || this.keep === 0) return this.show({ hasGap: true });
+    this.#restarts += 1;
+    this.#start = undefined;
+    this.extra = 0;
+    this.hasOlder = true;
+    this.show({ messages: [], events: [], hasGap: false });
+    // After a failure, the lists only begin later, and `older` tries again.
+    this.#load(this.history, { isRefill: true }).catch(() => {});
+  }
 
   /** @param {object} change */
   show(change) {
@@ -345,7 +371,8 @@ class Reading {
   /** @type {(name: "events" | "messages", item: any) => void} */
   add(name, item) {
     // An older page may have had an item that was still waiting for a listener.
-    if (this.keep === 0 || (this.extra > 0 && this.view[name].some(({ id }) => id === item.id))) return;
+    const hasPaged = this.extra > 0 || this.#restarts > 0;
+    if (this.keep === 0 || (hasPaged && this.view[name].some(({ id }) => id === item.id))) return;
     const list = inserted(this.view[name], item);
     // A page that is on its way must still join the list.
     const excess = this.#loading === null ? Math.max(0, list.length - this.keep - this.extra) : 0;
@@ -356,9 +383,18 @@ class Reading {
     this.show({ [name]: list.slice(excess) });
   }
 
-  /** @param {number} count */
-  async #loadOlder(count) {
+  /** @type {(count: number, options?: { isRefill: boolean }) => Promise<void>} A refill does not make the lists longer than `keep`. */
+  #load(count, { isRefill } = { isRefill: false }) {
+    const loading = this.#loadOlder(count, isRefill).finally(() => {
+      if (this.#loading === loading) this.#loading = null;
+    });
+    return (this.#loading = loading);
+  }
+
+  /** @type {(count: number, isRefill: boolean) => Promise<void>} */
+  async #loadOlder(count, isRefill) {
     const { scope, topic } = this.binding;
+    const restarts = this.#restarts;
     // The hook's own listener would skip what it has had, although `keep` may have dropped that.
     const pager = scope.client.subscribe(topic, /** @type {object} */ ({ lasts: true, onError() {} }));
     try {
@@ -367,7 +403,7 @@ class Reading {
       let known = this.#start === undefined ? shown.length : 0;
       for (let missing = count; missing > 0;) {
         const page = await pager.history({ limit: Math.min(PAGE_LIMIT, known + missing), before: this.#start });
-        if (!this.isCurrent || hasEnded(scope)) return;
+        if (!this.isCurrent || hasEnded(scope) || restarts !== this.#restarts) return;
         const messages = prepended(
           this.view.messages,
           page.messages.map((item) => ({ ...item, history: true })),
@@ -376,9 +412,10 @@ class Reading {
         known = Math.max(0, known - page.messages.length);
         this.hasOlder = page.older === "kept" && page.start !== this.#start;
         this.#start = page.start;
-        this.extra = messages.length;
-        this.show({ messages, events: prepended(this.view.events, page.events ?? []) });
-        if (!this.hasOlder) return;
+        if (!isRefill) this.extra = messages.length;
+        const hasGap = this.view.hasGap || page.hasGap;
+        this.show({ messages, events: prepended(this.view.events, page.events ?? []), hasGap });
+        if (!this.hasOlder || isRefill) return;
       }
     } finally {
       pager.unsubscribe();
@@ -480,8 +517,8 @@ function useLast(list, count) {
 }
 
 /** @type {(client: any, topic: string, options: any) => any} Returns a shared state in the shape of a channel. */
-function follow(client, topic, { reducers, ...options }) {
-  const shared = client.follow(topic, reducers, options);
+function follow(client, topic, options) {
+  const shared = client.follow(topic, options.reducers, options);
   return {
     shared,
     call: shared.call,

@@ -1,5 +1,6 @@
 // A browser in virtual time. Each page load runs the real script, and React, with globals of its own.
 
+import { getEventListeners } from "node:events";
 import { resolve } from "node:path";
 import { fileURLToPath } from "node:url";
 import { bundle } from "../support/processes.mjs";
@@ -107,7 +108,10 @@ export class Browser {
     const cache = () => (fire("pagehide", { persisted: true }), freeze(), cut(), releaseLocks());
     const restore = () => (thaw(), fire("pageshow", { persisted: true }));
     const listen = globals.addEventListener;
-    return { loaded: script(globals, hasReact), element, later, listen, cut, fire, unload, freeze, thaw, cache, restore };
+    const unloadListeners = () => getEventListeners(events, "beforeunload").length;
+    /** Acts as a listener of an event does, which finds that event in `window.event`. */
+    const during = (type, act) => (Reflect.set(globals, "event", { type }), act(), Reflect.deleteProperty(globals, "event"));
+    return { loaded: script(globals, hasReact), element, later, listen, unloadListeners, during, cut, fire, unload, freeze, thaw, cache, restore };
   }
 
   #channelClass(later) {

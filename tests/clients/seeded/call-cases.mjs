@@ -23,7 +23,9 @@ export const CALL_CASES = {
     for (const json of [false, true]) {
       const { client, errors } = await openApp(world, { json });
       const room = client.subscribe(ROOM);
-      const calls = [["echo", { a: 1 }], ["echo", "7"], ["echo", false], ["ping"], ["bid", 1], ["fail"], ["other"], [7], ["echo", 1n]];
+      const cyclic = [];
+      cyclic.push(cyclic);
+      const calls = [["echo", { a: 1 }], ["echo", "7"], ["echo", false], ["ping"], ["bid", 1], ["fail"], ["other"], [7], ["echo", cyclic]];
       const results = calls.map(([name, data]) => watch(world, room.call(name, data)));
       await world.clock.pass(1000);
       assert.deepEqual(results.slice(0, 4).map(({ answer }) => answer), [{ a: 1 }, "7", false, null]);
@@ -132,7 +134,7 @@ export const CALL_CASES = {
       reload: (page) => (page.unload(), world.open({ persist: "chat" }, page.tab)),
     };
     for (const [name, end] of Object.entries(ends)) {
-      const page = await openApp(world, { persist: "chat" });
+      const page = await openApp(world, { persist: "chat", onMessage: undefined });
       const room = page.client.subscribe(ROOM);
       await world.clock.pass(1000);
       world.cluster.isUnreplicated = true;

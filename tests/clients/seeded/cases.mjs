@@ -11,8 +11,10 @@ import { CALL_CASES } from "./call-cases.mjs";
 import { DISPLAY_CASES } from "./display-cases.mjs";
 import { FINDING_A_NODE } from "./finding-cases.mjs";
 import { HOOK_CASES } from "./hook-cases.mjs";
+import { JSON_CASES } from "./json-cases.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
 import { LISTENER_CASES } from "./listener-cases.mjs";
+import { LOSS_CASES } from "./loss-cases.mjs";
 import { MAP_CASES } from "./map-cases.mjs";
 import { SAVED_PAGE_CASES } from "./saved-page-cases.mjs";
 import { SAVING } from "./saving-cases.mjs";
@@ -36,6 +38,8 @@ const CASES = {
   ...STALL_CASES,
   ...DISPLAY_CASES,
   ...TOKEN_CASES,
+  ...LOSS_CASES,
+  ...JSON_CASES,
   async "a page with single-use tickets and no WebSocket says why it cannot work, and goes on when it can"({ open, clock, cluster, line, handled }) {
     const [serve, used] = [cluster.request.bind(cluster), new Set()];
     cluster.request = (request, to) => {

@@ -260,7 +260,7 @@ export class Cluster {
     const transport = query.get("X-Atmosphere-Transport");
     if (query.has("X-Exosphere-History")) {
       if (session === undefined) return answer(403, "only a session that is in the topic can read its history");
-      return answer(200, JSON.stringify(this.#page("/live", Number(query.get("X-Exosphere-History")), query.get("X-Exosphere-Position"))));
+      return answer(200, JSON.stringify(this.page("/live", Number(query.get("X-Exosphere-History")), query.get("X-Exosphere-Position"))));
     }
     if (query.has("X-Exosphere-State")) {
       if (session === undefined) return answer(410, "only a session can load a state");
@@ -577,7 +577,7 @@ export class Cluster {
     if (this.#isFailing(topic) && name !== "@me") return refuse("try again", { again: true, ...this.#coded(topic, { code: UNAVAILABLE.code }) });
     if (this.banned.has(`${session.user} ${topic}`)) return refuse("members only", this.#coded(topic, BANNED));
     const own = name === "@me" ? { readonly: "only the application sends to a user" } : {};
-    if (before) return () => ({ topic: name, ...own, history: this.#page(topic, history, before) });
+    if (before) return () => ({ topic: name, ...own, history: this.page(topic, history, before) });
     const kept = !this.unkept.has(topic) || undefined;
     const value = this.valued.has(topic) ? this.log(topic).at(-1) : undefined;
     const from = kept && position ? numberOf(position) : value ? numberOf(value.id) : this.#count + 1;
@@ -592,11 +592,11 @@ export class Cluster {
     if (!history) return () => outcome;
     return () => {
       if (!session.topics.has(topic)) return { topic: name, error: "the client has not subscribed to this topic", again: true };
-      return { ...outcome, position: `p${this.#count + 1}`, history: this.#page(topic, history, null) };
+      return { ...outcome, position: `p${this.#count + 1}`, history: this.page(topic, history, null) };
     };
   }
 
-  #page(topic, limit, before) {
+  page(topic, limit, before) {
     const end = before === null ? this.#count + 1 : numberOf(before);
     const all = this.unkept.has(topic) ? [] : this.log(topic).filter(({ id }) => numberOf(id) < end);
     const messages = all.slice(-limit);

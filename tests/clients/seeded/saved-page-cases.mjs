@@ -45,7 +45,9 @@ const CASES = {
     // Without a saved user, only the session could show whose pushes they are. The page reports them instead.
     const hasUsers = fixture.indexedDB.every(({ value }) => value.user !== undefined);
     const reports = hasUsers ? [] : fixture.unsent.map(() => "the client is another user now");
-    assert.deepEqual([heard, troubles], [missed.filter((text) => text.endsWith(ROOM)), reports]);
+    // The path's message is lost with the session.
+    const gap = { topic: "/live", from: "", to: "" };
+    assert.deepEqual([heard, troubles], [missed.filter((text) => text.endsWith(ROOM)), [...reports, gap]]);
     checkSent(world, hasUsers ? fixture : { ...fixture, unsent: [] });
   },
 };

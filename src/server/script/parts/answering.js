@@ -1,6 +1,7 @@
 // Answers the questions that the server asks a device. `message/question.rs` describes the two rounds.
 
-import { now, parseOrText, randomId } from "./common.js";
+import { now, randomId } from "./common.js";
+import { parseOrText } from "./json.js";
 
 // How many tickets and how many answers are remembered. At the limit, the oldest is forgotten.
 const REMEMBERED_QUESTIONS = 4096;

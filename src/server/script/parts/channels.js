@@ -10,7 +10,6 @@ import {
   fromUtf8,
   now,
   pageSize,
-  parseOrText,
   readMessage,
   sleep,
   toUtf8,
@@ -19,6 +18,7 @@ import {
 import { ConnectionError, isMissingChannel, readRefusal, Refusal, TimeoutError } from "./errors.js";
 import { addDeadline, writeCall } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
+import { parseJson, parseOrText, writeJson } from "./json.js";
 import { runQuery } from "./queries.js";
 import { Listener } from "./listener.js";
 import { INTERNAL, refusal } from "./outbox.js";
@@ -501,7 +501,7 @@ export class Channels {
   /** @type {(request: object) => Promise<any[]>} */
   async #sendRequest(request) {
     try {
-      return JSON.parse(await this.#askNode(request, this.#timeout.ms));
+      return parseJson(await this.#askNode(request, this.#timeout.ms));
     } catch (error) {
       if (error instanceof TimeoutError && this.#postman.isOpen) this.#timeout.grow();
       throw error;
@@ -535,7 +535,7 @@ function encodeChannelMessage(name, message) {
   const bytes = binaryOf(message);
   if (bytes !== null) return encodeEnvelope(`b${name}\n`, bytes);
   const said = bodyOf(message).message;
-  return encodeEnvelope(`t${name}\n${typeof said === "string" ? said : JSON.stringify(said)}`);
+  return encodeEnvelope(`t${name}\n${typeof said === "string" ? said : writeJson(said)}`);
 }
 
 /** @type {(head: string, body?: Uint8Array) => Uint8Array} */

@@ -510,6 +510,18 @@ export class Client {
   }
 
   /**
+   * Reports that the session is gone. Channels resume by themselves, but the client's own path misses messages.
+   * For a page that has both `onGap` and `onState`, the state stands for that gap.
+   * @param {"expired" | "superseded"} state
+   */
+  #reportLostSession(state) {
+    const { path } = this.#postman.channels;
+    this.#postman.emit("onState", state);
+    if (path.has("onMessage") && !(path.has("onGap") && this.#options.onState !== undefined))
+      path.reportGap({ topic: topicOf(this.url), from: "", to: "" });
+  }
+
+  /**
    * Handles a hello. An HTTP connection gets another one from each node that takes it over.
    * @param {{ series?: string, expires?: number, closes?: boolean, recheck?: string, cluster?: { id?: string } }} hello
    * @param {boolean} expired
@@ -539,7 +551,7 @@ export class Client {
     const isTokenOutdated = this.#keptToken.noteRecheck(hello.recheck);
     return () => {
       if (isNew) this.#liveness.resetTimeoutIfFast();
-      if (expired) this.#postman.emit("onState", "expired");
+      if (expired) this.#reportLostSession("expired");
       // A poll can lead to a new session while the client stays connected.
       if (expired && this.#state === "connected") this.#postman.emit("onState", "connected");
       if (this.#phase === phase && !this.#singleUse.isDetected) this.#setState("connected");
@@ -699,7 +711,7 @@ export class Client {
     // A browser hides a refusal that lacks the headers for CORS.
     if (dialer.hasTriedAll) this.#keptToken.outdate();
     if (isSuperseded) postman.forgetSession();
-    if (isSuperseded) postman.emit("onState", "superseded");
+    if (isSuperseded) this.#reportLostSession("superseded");
     if (isSingleUse && this.#phase === phase) {
       this.#outage.report(error);
       this.#setState("unauthorized");

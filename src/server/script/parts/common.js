@@ -1,6 +1,7 @@
 // Shared helpers: message encoding, random ids, events and time.
 
 import { TimeoutError } from "./errors.js";
+import { writeJson } from "./json.js";
 
 // The longest frame that a node accepts, in bytes.
 const FRAME_LIMIT_BYTES = 1 << 20;
@@ -82,7 +83,7 @@ export class Deferred {
 export function bodyOf(message) {
   const bytes = binaryOf(message);
   if (bytes !== null) return { binary: toBase64(bytes) };
-  const json = JSON.stringify(message);
+  const json = writeJson(message);
   if (json === undefined) throw new TypeError("a message is text, bytes, or JSON");
   // A node takes the value null for a missing field.
   return { message: json === "null" ? json : message };
@@ -188,13 +189,4 @@ export function withTimeout(value, ms, what, timers = []) {
 
 export function now() {
   return performance.now();
-}
-
-/** @type {(text: any) => any} Parses a text as JSON. Returns the text itself if it is not JSON. */
-export function parseOrText(text) {
-  try {
-    return typeof text === "string" ? JSON.parse(text) : text;
-  } catch {
-    return text;
-  }
 }

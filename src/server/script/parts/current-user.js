@@ -1,6 +1,7 @@
 // Tracks which user a client's session and pushes belong to. Only a node's hello names the user, who may change at `renew`.
 
 import { now } from "./common.js";
+import { writeJson } from "./json.js";
 
 // A key that matches no user.
 const NOBODY = "?";
@@ -141,5 +142,5 @@ export function mayBelongTo(authorOfStored, key) {
 
 /** @type {(author: Author, known: Author["login"]) => boolean} Returns false if an author had other parameters or another token. */
 function hasSameLogin({ login }, known) {
-  return JSON.stringify(login ?? known) === JSON.stringify(known);
+  return writeJson(login ?? known) === writeJson(known);
 }

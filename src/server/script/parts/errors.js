@@ -34,6 +34,12 @@ export function isMissingChannel(error) {
   return error?.code === "not_found" && error.message === "there is no such channel";
 }
 
+/** @type {(topic: string) => Error} Returns the error for a gap that no `onGap` handles. */
+export function gapError(topic) {
+  const error = new Error(`events of ${topic} may be lost: load your data again, for example in \`onGap\``);
+  return Object.assign(error, { code: "gap", topic });
+}
+
 /** No answer came in time. */
 export class TimeoutError extends Error {
   name = /** @type {const} */ ("TimeoutError");

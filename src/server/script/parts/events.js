@@ -1,6 +1,7 @@
 // Named events and calls. On the wire, both are the text `["name", data]`.
 
-import { fromUtf8, parseOrText, toUtf8 } from "./common.js";
+import { fromUtf8, toUtf8 } from "./common.js";
+import { parseJson, parseOrText, writeJson } from "./json.js";
 
 const MAX_CALL_KEY_BYTES = 128;
 
@@ -113,18 +114,18 @@ export function eventOf(value) {
 /** @type {(name: string, data: unknown, key?: string) => string} Returns the text of a call. */
 export function writeCall(name, data, key) {
   checkName(name);
-  if (key === undefined) return JSON.stringify([name, data]);
+  if (key === undefined) return writeJson([name, data]);
   const bytes = toUtf8(typeof key === "string" ? key : "");
   // Half of a surrogate pair does not survive UTF-8.
   if (bytes.length === 0 || bytes.length > MAX_CALL_KEY_BYTES || fromUtf8(bytes) !== key) {
     throw new TypeError(`a call's key is a text of 1 to ${MAX_CALL_KEY_BYTES} bytes`);
   }
-  return JSON.stringify([name, data, { key }]);
+  return writeJson([name, data, { key }]);
 }
 
 /** @type {(call: string, until: number) => string} Adds a deadline to the text of a call. */
 export function addDeadline(call, until) {
-  return JSON.stringify([...JSON.parse(call), { until }]);
+  return writeJson([...parseJson(call), { until }]);
 }
 
 /**

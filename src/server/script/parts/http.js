@@ -1,8 +1,9 @@
 // HTTP requests. `request` makes each of them, and says what a failure means for the connection.
 
 import { isCrossOrigin, originOf, partsOf } from "./address.js";
-import { MS_PER_CHARACTER, parseOrText, sleep, toUtf8 } from "./common.js";
+import { MS_PER_CHARACTER, sleep, toUtf8 } from "./common.js";
 import { ConnectionError, Refusal } from "./errors.js";
+import { parseOrText } from "./json.js";
 
 // How long a request may show no progress. A node gives a guard 10 s, and the storing of a push as much.
 export const HTTP_TIMEOUT_MS = 25_000;

@@ -10,9 +10,10 @@
 // An ended listener first drains: it gets the events that have reached the page, and only then reports its end.
 
 import { Deferred, pageSize, readMessage } from "./common.js";
-import { ConnectionError, isMissingChannel, Refusal, TimeoutError } from "./errors.js";
+import { ConnectionError, gapError, isMissingChannel, Refusal, TimeoutError } from "./errors.js";
 import { allOf, callEach, EventListeners, logError, readEvents } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
+import { writeJson } from "./json.js";
 import { CALLBACK_LIMIT_MS, ListenerQueue } from "./listener/queue.js";
 
 // How long one promise of the application may delay `ready`, for which it may itself be waiting, and the channel's end.
@@ -177,9 +178,13 @@ export class Listener {
    */
   async readOlder(read, before) {
     const { duplicates } = this;
+    let hasGap = false;
     for (;;) {
-      const { messages, start, older } = await read(before);
+      const { messages, start, older, gap, topic } = await read(before);
       if (duplicates !== this.duplicates) throw new ConnectionError("the client is another user now");
+      // Not to `onGap`, which may read the history again, and so would never end.
+      if (gap && !hasGap) this.fail(gapError(this.name ?? topic));
+      hasGap ||= gap === true;
       const frames = messages
         .map((/** @type {any} */ frame) => this.#withTopic(frame))
         .filter((/** @type {any} */ frame) => duplicates.isOlder(frame));
@@ -187,7 +192,7 @@ export class Listener {
         (/** @type {any} */ frame) =>
           this.#decode(frame, (message) => ({ message, id: frame.id, topic: frame.topic, order: frame.order })) ?? [],
       );
-      const page = { messages: decoded, start, older };
+      const page = { messages: decoded, start, older, hasGap };
       if (decoded.length > 0 || older !== "kept" || start === before)
         return this.name === null ? page : { ...page, events: eventsOf(frames) };
       before = start;
@@ -200,7 +205,7 @@ export class Listener {
    */
   handlePresence(presence, isWatched = () => true) {
     // Each new connection repeats the presence, and so does each node that a poll reaches.
-    if (JSON.stringify(presence) === JSON.stringify(this.presence)) return;
+    if (writeJson(presence) === writeJson(this.presence)) return;
     const before = this.#people.filter(isWatched);
     const { people } = presence;
     const [joined, left] = people === null ? [[], []] : [missingFrom(before, people), missingFrom(people, before)];
@@ -226,6 +231,20 @@ export class Listener {
   reportStall(refusal) {
     if (this.options.onStall === undefined) this.fail(refusal);
     else this.emit("onStall", refusal);
+  }
+
+  /**
+   * Reports a gap to `onGap`, or else as an error. A hook repairs its lists first, in `beforeGap`.
+   * @type {(gap: import("../exosphere.js").Gap) => Promise<unknown> | undefined}
+   */
+  reportGap(gap) {
+    this.options.beforeGap?.();
+    return this.has("onGap") ? this.emit("onGap", gap) : this.fail(gapError(gap.topic));
+  }
+
+  /** @type {(name: string) => boolean} Returns whether the application has passed this callback. */
+  has(name) {
+    return this.#callbacks(name).some(Boolean);
   }
 
   /** @param {Error} why */
@@ -287,7 +306,7 @@ export class Listener {
     if (item.gap !== undefined) {
       const topic = this.name ?? item.gap;
       this.duplicates.forgetValue(topic);
-      return this.emit("onGap", { topic, from: item.from, to: item.to });
+      return this.reportGap({ topic, from: item.from, to: item.to });
     }
     if (item.pause) return Promise.resolve();
     if (item.next !== undefined) return void this.duplicates.skipTo(item.next, this.name);
@@ -297,7 +316,7 @@ export class Listener {
     const isNew = frame.isLastValue ? this.duplicates.isLatest(frame) : this.duplicates.isNew(frame);
     if (!isNew && this.duplicates.hasOtherData(frame)) {
       this.#postman.channels.reportOtherData(topic);
-      return this.emit("onGap", { topic, from: "", to: "" });
+      return this.reportGap({ topic, from: "", to: "" });
     }
     if (!isNew || (this.name === null && this.#postman.tryAnswer(frame))) return undefined;
     const info = { id, topic, cause, order, ...(this.name !== null && { history }) };
@@ -333,8 +352,12 @@ export class Listener {
 
   /** @type {(name: string, args: any[], raw?: any) => Promise<unknown> | undefined} */
   #call(name, args, raw) {
-    const callbacks = this.name === null ? this.#postman.callbacks(name) : [this.options[name]?.bind(this.options)];
-    return callEach(callbacks, args, (error) => this.fail(error, raw));
+    return callEach(this.#callbacks(name), args, (error) => this.fail(error, raw));
+  }
+
+  /** @type {(name: string) => (Function | undefined)[]} */
+  #callbacks(name) {
+    return this.name === null ? this.#postman.callbacks(name) : [this.options[name]?.bind(this.options)];
   }
 }
 

@@ -5,6 +5,8 @@ import { bodyOf, Deferred, isTooLong, MS_PER_CHARACTER, now, randomId, readMessa
 import { readRefusal, Refusal } from "./errors.js";
 import { readEvents } from "./events.js";
 import { CurrentUser } from "./current-user.js";
+import { parseJson, writeJson } from "./json.js";
+import { UnloadGuard } from "./outbox/unload-guard.js";
 import { SendWindow } from "./outbox/window.js";
 import { byTime } from "./storage/store.js";
 
@@ -67,6 +69,8 @@ export class Outbox {
    */
   #runs = { open: { id: randomId(), number: 0 }, held: { id: randomId(), number: 0 } };
   #interval;
+  /** @type {UnloadGuard | null} */
+  #unloadGuard;
   #currentUser;
   #hooks;
   /** @type {import("./storage/store.js").TabStore | import("./storage/store.js").StagingStore | null} */
@@ -81,11 +85,12 @@ export class Outbox {
   #time = 0;
 
   /**
-   * @param {{ ackInterval?: number }} options
+   * @param {{ ackInterval?: number, loseCallsOnUnload?: boolean }} options
    * @param {CurrentUser} currentUser
    * @param {OutboxHooks} hooks
    */
-  constructor({ ackInterval = ACK_INTERVAL_MS }, currentUser, hooks) {
+  constructor({ ackInterval = ACK_INTERVAL_MS, loseCallsOnUnload }, currentUser, hooks) {
+    this.#unloadGuard = loseCallsOnUnload ? null : new UnloadGuard();
     this.#interval = ackInterval;
     this.#currentUser = currentUser;
     this.#hooks = hooks;
@@ -251,6 +256,7 @@ export class Outbox {
     if (push.order !== undefined) this.#store?.remove([push.order]);
     push.text = push.textOf?.(key) ?? push.text;
     Object.assign(push, { isAnswered: true, message: INTERNAL, isPersistent: false, order: undefined });
+    this.#guardUnload(push);
   }
 
   /** @type {(matches: (push: any) => boolean, error: Error) => void} */
@@ -326,8 +332,13 @@ export class Outbox {
     for (const push of this.#all) {
       staging.remove([push.order]);
       push.order = undefined;
+      this.#guardUnload(push);
     }
     for (const push of adopted) this.#fail(push, why);
+  }
+
+  handleStorageFailure() {
+    for (const push of this.#all) this.#guardUnload(push);
   }
 
   /** Stops storing, while the page reacquires a tab store. */
@@ -337,6 +348,7 @@ export class Outbox {
 
   /** Leaves the pushes of other pages in the store, for the next page. */
   releaseAdopted() {
+    for (const push of this.#all) if (push.isAdopted) this.#unloadGuard?.delete(push);
     this.#all = this.#all.filter(({ isAdopted }) => !isAdopted);
   }
 
@@ -370,7 +382,7 @@ export class Outbox {
         if (known.get(key).order !== order) this.#store.remove([order]);
         continue;
       }
-      const message = change?.text ?? decodeEnvelope(readMessage(JSON.parse(text)));
+      const message = change?.text ?? decodeEnvelope(readMessage(parseJson(text)));
       const push = {
         ...newPush(key, message, text, CurrentUser.authorOfStored(user)),
         order,
@@ -436,13 +448,21 @@ export class Outbox {
   /** Stores a push, a call or a change for the next page, but no other question, and no answer. */
   #persist(push) {
     const { key, text, topic, change, time, sentIn, was } = push;
-    if (isNamed(key) && !push.isPersistent) return;
+    if (isNamed(key) && !push.isPersistent) return this.#guardUnload(push);
     push.user = this.#currentUser.keyOf(push.author);
     if (this.#store !== null)
       push.order = this.#store.put(
         { key, text, user: push.user, topic, path: this.#path, change, time, sentIn, was },
         push.order,
       );
+    this.#guardUnload(push);
+  }
+
+  /** @type {(push: any) => void} Lets the browser ask before an unload while only this page has a push for a handler. */
+  #guardUnload(push) {
+    const isSaved = push.order !== undefined && !this.#store?.isFailing;
+    if (!isSaved && push.message !== INTERNAL && !push.overtakes) this.#unloadGuard?.add(push);
+    else this.#unloadGuard?.delete(push);
   }
 
   /** Removes the matching pushes from the queue and the store, and returns them. */
@@ -450,6 +470,7 @@ export class Outbox {
     const taken = new Set(this.#all.filter(matches));
     if (taken.size === 0) return [];
     this.#all = this.#all.filter((push) => !taken.has(push));
+    for (const push of taken) this.#unloadGuard?.delete(push);
     this.#store?.remove([...taken].map(({ order }) => order).filter((order) => order !== undefined));
     this.transmit();
     return [...taken];
@@ -502,7 +523,7 @@ function newPush(key, message, text, author) {
 
 /** @type {(message: any) => (key: string) => string} Returns a function that writes the frame with a key. */
 function frameWriter(message) {
-  const body = JSON.stringify(bodyOf(message)).slice(1);
+  const body = writeJson(bodyOf(message)).slice(1);
   return (key) => `{"id":${JSON.stringify(key)},${body}`;
 }
 

@@ -82,7 +82,10 @@ export function plug(/** @type {any} */ atmosphere, /** @type {any} */ request, 
   };
   // The library, and many pages, close all connections when the page is left. The next page continues a saved session.
   const closeWithAll = () => {
-    if (!persist || !UNLOAD_EVENTS.includes(globalThis.event?.type)) close();
+    const type = globalThis.event?.type;
+    // The browser may yet ask about the pushes, and the user may stay.
+    if (type === "beforeunload" && postman.outbox.pending > 0) return;
+    if (!persist || !UNLOAD_EVENTS.includes(type)) close();
   };
   const open = closedWithAll(atmosphere, legacy ? "unsubscribe" : "closeAll").add(closeWithAll);
 

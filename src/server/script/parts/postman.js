@@ -11,6 +11,7 @@ import { DuplicateFilter, Inbox } from "./inbox.js";
 import { INTERNAL, isNamed, Outbox } from "./outbox.js";
 import { Questions } from "./outbox/questions.js";
 import { CurrentUser } from "./current-user.js";
+import { parseJson, writeJson } from "./json.js";
 
 export const VERSION = 1;
 
@@ -130,7 +131,7 @@ export class Postman {
   pushFleeting(message, kind) {
     // A node demands a key, as for a push.
     const id = `fleeting ${randomId()}`;
-    const text = JSON.stringify({ id, fleeting: true, ...bodyOf(this.encode(message)) });
+    const text = writeJson({ id, fleeting: true, ...bodyOf(this.encode(message)) });
     if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
     return this.isOpen && this.client.trySend(text, null, kind);
   }
@@ -179,7 +180,7 @@ export class Postman {
 
   /** @type {(message: any) => any} */
   decode(message) {
-    return this.#options.json && typeof message === "string" ? JSON.parse(message) : message;
+    return this.#options.json && typeof message === "string" ? parseJson(message) : message;
   }
 
   /**
@@ -187,7 +188,9 @@ export class Postman {
    * @param {string} text
    */
   receive(text) {
-    const frame = JSON.parse(text);
+    let frame = JSON.parse(text);
+    // Only these fields have the application's values. A message is a string, which its reader parses.
+    if (frame.data !== undefined || frame.people !== undefined) frame = parseJson(text);
     // A node may send no further mark while listeners hold one up.
     const expectsMark = this.confirmer.openMark === undefined;
     const isMessage = (frame.id ?? frame.answer) !== undefined;
@@ -211,7 +214,7 @@ export class Postman {
     else if (frame.refused !== undefined) this.outbox.refuse(frame);
     else if (frame.answer?.startsWith(NOTICE_PREFIX)) {
       if (this.#notices.isFirst({ cause: frame.answer, id: randomId() }))
-        this.channels.handleNotices(JSON.parse(frame.message));
+        this.channels.handleNotices(parseJson(frame.message));
     } else if (frame.answer !== undefined) this.questions.receive(frame);
     else if (frame.close !== undefined) this.client.onClose(frame.close, frame.reason);
     // Later versions may send other frames. This one ignores them.
@@ -225,7 +228,7 @@ export class Postman {
     if (reply === undefined && this.#options.onQuestion === undefined) return false;
     const askApplication = async () => this.encode((await this.#options.onQuestion(this.decode(question))) ?? "");
     // The next message does not wait for the answer, which may need input from the user.
-    this.#answer(frame.ask, reply?.then((value) => JSON.stringify(value)) ?? askApplication());
+    this.#answer(frame.ask, reply?.then((value) => writeJson(value)) ?? askApplication());
     return true;
   }
 
@@ -353,7 +356,10 @@ export class Postman {
     const isTakenOver = !mustClear && !isFirst && this.#lastSaved !== store.found;
     this.#mustClearStore = false;
     this.#store = store;
-    namespace.onError = (error) => this.fail(error);
+    namespace.onError = (error) => {
+      this.outbox.handleStorageFailure();
+      this.fail(error);
+    };
     if (mustClear) {
       store.clearAll();
       namespace.setUser(undefined);

@@ -1,10 +1,11 @@
 // Queries. Each is one POST beside the connection, which the client repeats until a node decides.
 // `client/queries.rs` has the same rules.
 
-import { listen, now, parseOrText, setLongTimeout, sleep } from "./common.js";
+import { listen, now, setLongTimeout, sleep } from "./common.js";
 import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
 import { writeCall } from "./events.js";
 import { channelQuery, parseRefusal } from "./http.js";
+import { parseOrText } from "./json.js";
 
 // How long a query waits for its answer by default. A node cancels its function after 25 s.
 const QUERY_TIMEOUT_MS = 30_000;

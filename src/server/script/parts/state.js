@@ -1,9 +1,10 @@
 // Shared state: connects a copy to its channel, its loads and its followers.
 
-import { Deferred, now, parseOrText } from "./common.js";
+import { Deferred, now } from "./common.js";
 import { checkRows, RowDemand, StateCopy, WINDOW_ROWS } from "./state/copy.js";
-import { ConnectionError, isMissingChannel, Refusal } from "./errors.js";
+import { ConnectionError, gapError, isMissingChannel, Refusal } from "./errors.js";
 import { allOf, callEach, EventListeners, writeCall } from "./events.js";
+import { parseJson, parseOrText } from "./json.js";
 import { refusal } from "./outbox.js";
 import { checkKeepFor, KeptCopies } from "./state/kept.js";
 import { MapCopy } from "./state/map.js";
@@ -18,7 +19,7 @@ const PAGE_ROWS = 50;
  * @typedef {{ status: "refused" | "closed", error: Error | null }} StateEnd
  * @typedef {import("./state/copy.js").Load & import("./channel.js").Received} StateRequest
  * @typedef {(topic: string, load: StateRequest) => Promise<import("./state/copy.js").Loaded>} StateReader
- * @typedef {{ reduce: Function, demand: RowDemand, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined, onGap?: Function }} Follower
+ * @typedef {{ reduce: Function, demand: RowDemand, events: EventListeners, ready: Deferred, show: (view: View) => void, fail: (error: any) => undefined, onGap: Function }} Follower
  */
 
 /** @type {View} */
@@ -139,7 +140,11 @@ export class FollowedStates {
         fail(error);
       }
     };
-    return { reduce, demand, events: new EventListeners(options), ready, show, fail, onGap: options.onGap };
+    const events = new EventListeners(options);
+    // The state itself is loaded again, so only listeners miss something.
+    const onGap = (/** @type {import("../exosphere.js").Gap} */ gap) =>
+      options.onGap === undefined ? events.isEmpty || fail(gapError(gap.topic)) : options.onGap(gap);
+    return { reduce, demand, events, ready, show, fail, onGap };
   }
 }
 
@@ -400,7 +405,7 @@ class FollowedState {
     for (const question of this.#postman.questions.changesOf(this.topic)) {
       if (this.#adopted.has(question)) continue;
       this.#adopted.add(question);
-      const settle = this.#copy.addOwnChange(JSON.parse(question.change.text));
+      const settle = this.#copy.addOwnChange(parseJson(question.change.text));
       const answered = async (/** @type {any} */ answer) => {
         // A change of the page must give way to what it has written, without a moment in between.
         const showing = this.#map.untilShown();

@@ -4,8 +4,9 @@
 // while an attempt is unanswered and between two rounds. A node that answers a probe wins, and gets the next attempt.
 
 import { withQuery } from "../address.js";
-import { now, parseOrText, setLongTimeout } from "../common.js";
+import { now, setLongTimeout } from "../common.js";
 import { request } from "../http.js";
+import { parseOrText } from "../json.js";
 
 // How long an attempt may be unanswered before the first wave. Jitter adds up to half of that.
 const HEAD_START_MS = 1000;

@@ -2,6 +2,7 @@
 
 import { bodyOf, Deferred, MS_PER_CHARACTER, now, randomId, readMessage, setLongTimeout } from "../common.js";
 import { readRefusal, TimeoutError } from "../errors.js";
+import { writeJson } from "../json.js";
 import { INTERNAL } from "../outbox.js";
 import { abortReason, NodeClock, WatchedSignals, Withdrawals } from "./giving-up.js";
 
@@ -59,7 +60,7 @@ export class Questions {
     this.#number += 1;
     let ms = timeout;
     try {
-      ms ??= ANSWER_LIMIT_MS + 1000 * Math.floor((JSON.stringify(bodyOf(message)).length * MS_PER_CHARACTER) / 1000);
+      ms ??= ANSWER_LIMIT_MS + 1000 * Math.floor((writeJson(bodyOf(message)).length * MS_PER_CHARACTER) / 1000);
     } catch (error) {
       return Promise.reject(error);
     }

@@ -5,6 +5,7 @@
 // so. So whatever arrives waits briefly for the answers to the changes that were made before.
 
 import { isObject, now } from "../common.js";
+import { writeJson } from "../json.js";
 
 // How long an incoming change waits for answers. A load waits until they have come, and so does a change that equals one of the page's own.
 const OWN_ANSWER_MS = 1000;
@@ -168,7 +169,7 @@ export class StateCopy {
   addOwnChange(change) {
     const before = this.version;
     /** @type {OwnChange} */
-    const own = { change, text: JSON.stringify(change), number: ++this.ownCount };
+    const own = { change, text: writeJson(change), number: ++this.ownCount };
     this.own.push(own);
     return (version) => {
       own.version = version;
@@ -180,7 +181,7 @@ export class StateCopy {
 
   /** @param {{ version: number, change?: any, reset?: boolean }} message */
   handleMessage({ version, change, reset }) {
-    const text = JSON.stringify(change);
+    const text = writeJson(change);
     if (change !== undefined && version <= this.#overdueVersion) this.#hasBeenLate = true;
     const isLikeOwn = this.own.some((own) => own.text === text);
     this.#queueArrival(isLikeOwn ? Infinity : OWN_ANSWER_MS, () => {

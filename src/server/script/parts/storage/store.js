@@ -3,7 +3,8 @@
 // A write to localStorage is complete when the call returns. IndexedDB may lose what a page writes just before the user
 // leaves it. So localStorage has each change of the pushes as well, until IndexedDB has confirmed it.
 
-import { isObject, parseOrText, randomId } from "../common.js";
+import { isObject, randomId } from "../common.js";
+import { parseOrText } from "../json.js";
 
 /**
  * @typedef {object} SavedPush
@@ -102,11 +103,12 @@ export class StorageNamespace {
 export class TabStore {
   /** Called if another page has taken this store over, because it considered this page closed. */
   onTakenOver = () => {};
+  /** True from a failed write to IndexedDB until one succeeds. A push then does not count as saved. */
+  isFailing = false;
   #page = randomId();
   #order = 0;
   /** @type {Map<number, { push: SavedPush | null }>} The changes that IndexedDB has not confirmed. Null removes a push. */
   #unconfirmed = new Map();
-  #isFailing = false;
   #scopedId;
 
   /**
@@ -225,11 +227,12 @@ export class TabStore {
       await this.namespace.database.write(
         (pushes) => isLatest() && (push === null ? pushes.delete(key) : pushes.put(push, key)),
       );
-      this.#isFailing = false;
+      this.isFailing = false;
       if (isLatest()) localStorage.removeItem(push === null ? gone : kept);
     } catch (error) {
-      if (!this.#isFailing) this.namespace.onError(error);
-      this.#isFailing = true;
+      const wasFailing = this.isFailing;
+      this.isFailing = true;
+      if (!wasFailing) this.namespace.onError(error);
     }
     if (isLatest()) this.#unconfirmed.delete(order);
   }
@@ -241,6 +244,8 @@ export class TabStore {
  */
 export class StagingStore {
   id = randomId();
+  /** Always false, because `put` itself fails. */
+  isFailing = false;
   #order = 0;
   #namespace;
 
