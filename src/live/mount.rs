@@ -60,6 +60,9 @@ pub(crate) struct MountedApps {
     /// What users get on their channel `@me`.
     #[cfg(feature = "typescript")]
     pub(super) user_types: super::typescript::Table,
+    /// True if the generated `Int64` includes `bigint`.
+    #[cfg(feature = "typescript")]
+    pub(super) has_wide_int64: bool,
 }
 
 /// A setting of which a node can have only one value.
@@ -146,7 +149,10 @@ impl MountedApps {
         #[cfg(feature = "sqlx-0_9")]
         self.pools.extend(other.pools);
         #[cfg(feature = "typescript")]
-        self.user_types.merge(other.user_types);
+        {
+            self.user_types.merge(other.user_types);
+            self.has_wide_int64 |= other.has_wide_int64;
+        }
     }
 
     /// Adds the applications to a node.

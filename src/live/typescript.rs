@@ -38,6 +38,16 @@ impl<S> App<S> {
         self
     }
 
+    /// Generates `Int64`, the type of integers with 64 bits or more, as `number | bigint`. By default it is `number`.
+    ///
+    /// A page reads an integer beyond 2^53 as a `bigint` in any case. So call this if your values can be that large, as
+    /// Snowflake ids and hashes are. It also applies to the applications that are merged with this one.
+    #[doc(alias = "bigint")]
+    pub fn widen_int64(mut self) -> Self {
+        self.apps.has_wide_int64 = true;
+        self
+    }
+
     /// Returns a TypeScript module with a table for each [typed](super::Channel::typed) channel, and the types in them.
     ///
     /// If a page may send a type in another form than it receives, that form's name ends with `Input`. For example, it

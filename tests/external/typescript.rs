@@ -181,6 +181,16 @@ fn an_outdated_file_is_written_and_fails_once() {
 }
 
 #[test]
+fn int64_includes_bigint_only_if_the_application_asks() {
+    let narrow = app().typescript().unwrap();
+    let wide = narrow.replace("type Int64 = number;", "type Int64 = number | bigint;");
+
+    assert_ne!(narrow, wide);
+    assert_eq!(app().widen_int64().typescript().unwrap(), wide);
+    assert_eq!(app().merge(App::new().widen_int64()).typescript().unwrap(), wide);
+}
+
+#[test]
 fn a_table_needs_a_name_of_its_own() {
     let named = |name| {
         let other = Channel::new(anyone).typed(name).emits(ADDED);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-/// The alias of `number` for integers that JavaScript may round.
+/// The type of integers that can exceed 2^53.
 pub(super) const INT64: &str = "Int64";
 
 const LARGE_INTEGERS: [&str; 4] = ["int64", "uint64", "int128", "uint128"];

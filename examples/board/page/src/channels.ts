@@ -94,5 +94,5 @@ export type Spare = {
   token: string;
 };
 
-/** A large integer. JavaScript rounds it beyond 2^53, so send larger ones as text. */
+/** A large integer. Beyond 2^53 it arrives as a `bigint`, which `App::widen_int64` adds here. */
 export type Int64 = number;
