@@ -265,9 +265,7 @@ impl Connection {
         if may_cache_permit {
             self.remember(&permit, requester.holder().principal.as_ref(), asked_at);
             // So the events of this call do not wait for a second run of the guard.
-            if let Some(key) = directory.hub.read(|core| core.attachment_of(self.id())) {
-                directory.hub.grant_reading(key, &permit);
-            }
+            directory.hub.grant_reading_to(self.id(), &permit);
         }
         Ok(permit)
     }

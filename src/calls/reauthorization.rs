@@ -215,8 +215,7 @@ impl ClusterLookup {
         let current =
             || Some(GuardedConnection::of(hub, session)).filter(|now| now.key == Some(key));
         let connection = current()?;
-        let intent = Intent::Further(Right::Read);
-        let asking = self.channel_admission(requester.clone(), topic.clone(), intent);
+        let asking = self.channel_admission(requester.clone(), topic.clone(), Intent::Follow);
         if !connection.is_polling {
             return Some(asking.await);
         }

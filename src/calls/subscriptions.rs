@@ -392,8 +392,8 @@ impl Connection {
                 None => Arc::clone(&context.earlier_pushes),
             };
             self.check_rates(topic, new_topic_buckets)?;
-            let asking =
-                directory.channel_admission(requester.clone(), topic.clone(), Intent::Subscribe);
+            let intent = if wants_history(wanted) { Intent::History } else { Intent::Subscribe };
+            let asking = directory.channel_admission(requester.clone(), topic.clone(), intent);
             if let Some(answer) = check.begin(asking, earlier_pushes) {
                 return Ok(answer);
             }
@@ -422,6 +422,10 @@ impl Connection {
         answer: GuardAnswer,
     ) -> Result<AccessPermit, JoinRefusal> {
         let denial = match answer.permit {
+            // An earlier request without a history has begun that run.
+            Ok(permit) if permit.awaits_load() && wants_history(wanted) => {
+                return Err(undecided(wanted, "the guard is still deciding"));
+            }
             Ok(permit) => {
                 // This spares the first calls of a writer a second run of an `App`'s guard.
                 if answer.is_slow && permit.read_only().is_none() && permit.allowed().is_some() {
@@ -638,6 +642,10 @@ fn denial_to_join_refusal(denial: &Denial) -> JoinRefusal {
 fn undecided(wanted: &Wanted, why: &str) -> JoinRefusal {
     let error = wanted.before.is_some().then(|| why.to_owned());
     Box::new(Outcome { error, again: true, ..Outcome::default() })
+}
+
+fn wants_history(wanted: &Wanted) -> bool {
+    wanted.history > 0 || wanted.before.is_some()
 }
 
 fn is_undecided(outcome: &Outcome) -> bool {

@@ -15,7 +15,7 @@
 //! 2. The route's own guard, `Namespace::authorize`.
 //! 3. Each `Builder::authorize` whose pattern matches.
 //! 4. The guard of an `App`'s channel.
-//! 5. The `load` of that channel, for a reader, if it learns who the client is.
+//! 5. The `load` of that channel, for a reader, if it may refuse some. A page's own request for the state can do that.
 //! 6. The handler's `ready`, in a [`DryRun`], for a client without a session at that path. Only a guard with
 //!    the route's own pattern replaces the dry run.
 //!
@@ -183,12 +183,15 @@ pub(crate) enum Intent {
     Request,
     /// To read or write a further topic, whose name the handler of its session may have taken from it.
     Further(Right),
-    /// To read a further topic as a channel, and to write if it may.
+    /// To read a further topic as a channel, and to write if it may. A page loads the channel's state next, so the gate
+    /// leaves that load [for later](AccessPermit::awaits_load).
     Subscribe,
+    /// The same with earlier events, which the client gets at once. So the gate runs the load.
+    History,
+    /// To go on reading a channel, or to get its state. The gate leaves the load for later.
+    Follow,
     /// To write to a channel that the session reads, so that the handler's `ready` has agreed.
     Member,
-    /// To load the state of a further topic. The load itself may still refuse.
-    Load,
     /// To go on reading at the path of its open connection, and writing too with `Right::Write`.
     Renew(Right),
 }
@@ -559,15 +562,14 @@ impl Gate {
             .ask(&self.channels, &permit.requester, &topic, within)
             .await?
             .map(Arc::new);
-        if intent.reads()
-            && intent != Intent::Load
-            && self.channels.of(&topic).is_some_and(|kind| kind.load_sees_user)
-        {
+        permit.awaits_load = intent.reads() && self.states.may_refuse_reader(&topic);
+        if permit.awaits_load && !matches!(intent, Intent::Subscribe | Intent::Follow) {
             let AccessPermit { requester, allowed, .. } = &*permit;
             let loader = ClientLoader { hub, requester, topic: &topic, allowed: allowed.as_ref() };
             Box::pin(loader.check()).await.map_err(|denial| denial.by_guard_of(&topic))?;
+            permit.awaits_load = false;
         }
-        if matches!(intent, Intent::Post | Intent::Further(_) | Intent::Subscribe | Intent::Load)
+        if intent.needs_dry_run()
             && permit.route.as_ref().is_some_and(|route| !self.has_guard_for_route(route))
         {
             let session = SessionId::random();
@@ -664,7 +666,12 @@ impl Intent {
     fn has_session(self) -> bool {
         matches!(
             self,
-            Self::Further(_) | Self::Subscribe | Self::Member | Self::Load | Self::Renew(_)
+            Self::Further(_)
+                | Self::Subscribe
+                | Self::Member
+                | Self::History
+                | Self::Follow
+                | Self::Renew(_)
         )
     }
 
@@ -679,7 +686,15 @@ impl Intent {
     fn writes(self) -> bool {
         !matches!(
             self,
-            Self::Read | Self::Load | Self::Further(Right::Read) | Self::Renew(Right::Read)
+            Self::Read | Self::Follow | Self::Further(Right::Read) | Self::Renew(Right::Read)
+        )
+    }
+
+    /// Returns whether the client uses a path at which it has no session, so that the handler's `ready` has not seen it.
+    fn needs_dry_run(self) -> bool {
+        matches!(
+            self,
+            Self::Post | Self::Further(_) | Self::Subscribe | Self::History | Self::Follow
         )
     }
 

@@ -1,9 +1,12 @@
 //! Gives connections their [grants](Grant), and passes the renewals that the core asks for to the gate.
 
-use std::time::Instant;
+use std::{task::Waker, time::Instant};
 
 use super::{AccessNews, AccessPermit, Hub, LockedState};
-use crate::proto::{AttachmentKey, Detachment, Grant, Renewal, Scope};
+use crate::{
+    id::SessionId,
+    proto::{AttachmentKey, Detachment, Grant, Renewal, Scope},
+};
 
 /// How many connections the sweeper reviews while it holds the lock once.
 const REVIEWS_AT_ONCE: usize = 256;
@@ -27,9 +30,19 @@ impl Hub {
             } else {
                 Scope::Topic(replica.topics().find(permit.topic())?)
             };
-            state.grant(key, Grant::new(session.id, scope, asked_at), now);
+            let grant = Grant::new(session.id, scope, asked_at);
+            state.grant(key, if permit.awaits_load() { grant.unconfirmed() } else { grant }, now);
             Some(())
         });
+    }
+
+    /// Does the same for the connection of a session, if that is here.
+    pub(crate) fn grant_reading_to(&self, session: SessionId, permit: &AccessPermit) {
+        if permit.reads_since().is_some()
+            && let Some(key) = self.read(|core| core.attachment_of(session))
+        {
+            self.grant_reading(key, permit);
+        }
     }
 
     /// Gives a connection a grant, from a run that began at `asked_at`.
@@ -80,11 +93,7 @@ impl Hub {
 
 impl LockedState {
     /// Detaches a connection and closes it. Returns the task to wake.
-    pub(super) fn demand_sign_in(
-        &mut self,
-        key: AttachmentKey,
-        now: Instant,
-    ) -> Option<std::task::Waker> {
+    pub(super) fn demand_sign_in(&mut self, key: AttachmentKey, now: Instant) -> Option<Waker> {
         self.take_back(key);
         let keep_for = self.core.limits().session_kept;
         self.core.detach(key, Detachment::Resumed, keep_for, now);

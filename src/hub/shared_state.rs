@@ -80,6 +80,8 @@ pub(crate) struct TopicActivity {
     /// The highest version that was loaded.
     pub(crate) served: u64,
     pub(crate) is_unversioned: bool,
+    /// True if the last state was for all whom the guard admits.
+    is_same_for_all: bool,
 }
 
 pub(crate) type Loader =
@@ -153,6 +155,12 @@ impl SharedStateLoader {
     pub(crate) fn interval(&self, topic: &TopicName) -> Option<Duration> {
         self.state_loader(topic)?;
         Some(self.version_loader(topic).map_or(CHECK_EVERY, |(.., every)| every))
+    }
+
+    /// Returns whether the load of a topic may refuse a reader whom the guard admits.
+    pub(super) fn may_refuse_reader(&self, topic: &TopicName) -> bool {
+        self.channels.of(topic).is_some_and(|kind| kind.load_sees_user)
+            && !self.watched.lock().get(topic).is_some_and(|activity| activity.is_same_for_all)
     }
 
     fn state_loader(&self, topic: &TopicName) -> Option<(&Template, &Loader)> {
@@ -284,6 +292,9 @@ impl ClientLoader<'_> {
         if let Some(activity) = self.hub.gate().states.watched.lock().get_mut(self.topic) {
             activity.served = activity.served.max(loaded.version.unwrap_or(0));
             activity.is_unversioned = loaded.version.is_none();
+            if loaded.json.is_some() {
+                activity.is_same_for_all = !loaded.is_private;
+            }
         }
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct AccessPermit {
     pub(super) has_session: bool,
     /// When the guards were asked, if they have granted the right to read and may answer otherwise later.
     pub(super) reads_since: Option<Instant>,
+    /// True if the client may hear nothing until the channel's load has agreed too.
+    pub(super) awaits_load: bool,
 }
 
 /// Whether a permit still proves what it did.
@@ -79,6 +81,7 @@ impl AccessPermit {
             removals: None,
             has_session: false,
             reads_since: None,
+            awaits_load: false,
         }
     }
 
@@ -145,6 +148,15 @@ impl AccessPermit {
     /// Returns what the guard has allowed, if the topic is a channel of an `App`.
     pub(crate) fn allowed(&self) -> Option<&Arc<Allowed>> {
         self.allowed.as_ref()
+    }
+
+    /// Returns this permit once the channel's load has given the client its state.
+    pub(crate) fn after_load(&self) -> Self {
+        Self { awaits_load: false, ..self.clone() }
+    }
+
+    pub(crate) fn awaits_load(&self) -> bool {
+        self.awaits_load
     }
 
     pub(in crate::hub) fn reads_since(&self) -> Option<Instant> {

@@ -144,9 +144,9 @@ pub(in crate::proto) enum Standing {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Grant {
     pub(crate) scope: Scope,
-    /// When the last run began that said "yes".
-    confirmed: Instant,
-    /// The same, or when a later run began that could not answer.
+    /// When the last run began that said "yes". `None` if a part of the check is still to come.
+    confirmed: Option<Instant>,
+    /// When the last run began, even if it could not answer.
     since: Instant,
     /// The share of the jitter, in 65,536ths.
     jitter: u16,
@@ -159,26 +159,31 @@ impl Grant {
         // The id is random. A large odd step spreads the topics of one session.
         let topic = if let Scope::Topic(topic) = scope { topic.0 as u16 } else { 0 };
         let jitter = (session.to_bits() as u16).wrapping_add(topic.wrapping_mul(40_503));
-        Self { scope, confirmed: asked_at, since: asked_at, jitter, is_being_renewed: false }
+        Self { scope, confirmed: Some(asked_at), since: asked_at, jitter, is_being_renewed: false }
+    }
+
+    /// Returns this grant in a form that has lapsed already, so that the first thing to deliver waits for a renewal.
+    pub(crate) fn unconfirmed(self) -> Self {
+        Self { confirmed: None, ..self }
     }
 
     /// Returns this grant after a run that began at `asked_at`, and said "yes".
     pub(crate) fn confirmed(self, asked_at: Instant) -> Self {
-        Self { confirmed: asked_at, since: asked_at, is_being_renewed: false, ..self }
+        Self { confirmed: Some(asked_at), since: asked_at, is_being_renewed: false, ..self }
     }
 
     /// Returns this grant after a run that began at `asked_at`, and could not answer. Returns `None` if the last "yes"
     /// is too old to stand.
     pub(crate) fn kept(self, asked_at: Instant) -> Option<Self> {
         let kept = Self { since: asked_at, is_being_renewed: false, ..self };
-        (asked_at < self.confirmed + KEPT_FOR).then_some(kept)
+        (asked_at < self.confirmed? + KEPT_FOR).then_some(kept)
     }
 
     /// Returns from when a renewal may begin.
     pub(crate) fn due(&self) -> Instant {
         let (earliest, jitter) = match self.scope {
             Scope::SignIn => (SIGN_IN_DUE, SIGN_IN_JITTER),
-            _ if self.since == self.confirmed => (GUARD_DUE, GUARD_JITTER),
+            _ if self.confirmed == Some(self.since) => (GUARD_DUE, GUARD_JITTER),
             _ => (FAILED_GUARD_DUE, GUARD_JITTER),
         };
         let due = self.since + earliest + jitter * u32::from(self.jitter) / (1 << 16);
@@ -186,7 +191,10 @@ impl Grant {
     }
 
     fn lapses(&self) -> Instant {
-        (self.since + GUARD_LAPSES).min(self.confirmed + KEPT_FOR)
+        match self.confirmed {
+            Some(confirmed) => (self.since + GUARD_LAPSES).min(confirmed + KEPT_FOR),
+            None => self.since,
+        }
     }
 
     fn standing(&self, now: Instant) -> Standing {
@@ -257,6 +265,13 @@ mod tests {
         assert_eq!(grant.standing(start + 599 * SECOND), Standing::Fresh);
         assert_eq!(grant.standing(start + 600 * SECOND), Standing::Lapsed);
         assert_eq!(grant.kept(start + 600 * SECOND), None);
+    }
+
+    #[test]
+    fn an_unconfirmed_grant_allows_nothing_even_if_its_guard_fails() {
+        let (grants, start) = granted(ROOM);
+        let grant = grants.get(ROOM).unwrap().unconfirmed();
+        assert_eq!((grant.standing(start), grant.kept(start)), (Standing::Lapsed, None));
     }
 
     #[test]

@@ -108,7 +108,7 @@ impl Server {
         // Without its session, the client may be another user than it believes.
         let session =
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
-        let reader = self.admit_reader(Some(session), &permit, name, Intent::Load).await?;
+        let reader = self.admit_reader(Some(session), &permit, name, Intent::Follow).await?;
         if self.hub.gate().channels.has_map(reader.topic()) {
             history::state::catch_up_with_map(
                 &self.hub,
@@ -126,7 +126,7 @@ impl Server {
             if let Validity::NeedsNewRequest(denial) = validity {
                 return Err(denial.into());
             }
-            self.admit_reader(Some(session), &permit, name, Intent::Load).await?;
+            self.admit_reader(Some(session), &permit, name, Intent::Follow).await?;
         }
         Ok(response)
     }

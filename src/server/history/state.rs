@@ -95,6 +95,10 @@ pub(in crate::server) async fn answer(
             "too many clients wait for states",
         ));
     };
+    // The load of another client may have found the version alone.
+    if permit.awaits_load() && loaded.json.is_some() {
+        hub.grant_reading_to(session, &permit.after_load());
+    }
     let version = loaded.version.unwrap_or(0);
     let text = loaded.json.unwrap_or_else(|| format!(r#"{{"version":{version}}}"#).into());
     // Other responses may have used up the memory during the load. The check then refuses this one.

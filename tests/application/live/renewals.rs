@@ -103,7 +103,10 @@ fn site() -> (Builder, Db) {
         .online(colleagues)
         .channel("/room/{id}", room)
         .channel("/map", Channel::new(member).map())
-        .channel("/state", Channel::new(signed_in).load(load_for_members))
+        .channel(
+            "/state",
+            Channel::new(signed_in).load(load_for_members).history(History::default()),
+        )
         .channel("/lobby", Channel::new(anyone));
     (Cluster::builder(1).nodes(2).mount(app).time_limit(60 * MINUTE), db)
 }
@@ -289,17 +292,24 @@ fn a_user_whom_the_load_refuses_hears_no_change() {
     let cluster = builder.start().unwrap();
     cluster.run(async {
         db.remove("eve");
-        let eve = cluster.connect(0, "/live?user=eve").await.unwrap();
-        assert_eq!(eve.subscribe("/state").await.unwrap_err().code(), Some("members_only"));
+        let state = cluster.topic(1, "/state").unwrap();
+        let (eve, channel) = enter(&cluster, "eve", "/state").await;
+        let mut of_eve = channel.on(TICK);
+        state.change(1, TICK, 6).await.unwrap();
+        assert_eq!(drain(&mut of_eve).await, (vec![], Some("members_only".to_owned())));
+        let with_history = eve.subscribe("/state").history(5).await;
+        assert_eq!(with_history.unwrap_err().code(), Some("members_only"));
 
         let (ana, bob) =
             (enter(&cluster, "ana", "/state").await, enter(&cluster, "bob", "/state").await);
         let (mut of_ana, mut of_bob) = (ana.1.on(TICK), bob.1.on(TICK));
+        state.change(2, TICK, 7).await.unwrap();
+        assert_eq!(drain(&mut of_bob).await, (vec![7], None));
         db.remove("bob");
         sleep(40 * SECOND).await;
-        cluster.topic(1, "/state").unwrap().change(1, TICK, 7).await.unwrap();
+        state.change(3, TICK, 8).await.unwrap();
 
-        assert_eq!(drain(&mut of_ana).await, (vec![7], None));
+        assert_eq!(drain(&mut of_ana).await, (vec![7, 8], None));
         assert_eq!(drain(&mut of_bob).await, (vec![], Some("members_only".to_owned())));
     });
 }

@@ -1,6 +1,6 @@
 //! The code blocks of `docs/tenants.md`.
 
-use exosphere::live::*;
+use exosphere::live::{functions::Extract, *};
 use serde::{Deserialize, Serialize};
 use sqlx::PgPool;
 
@@ -16,8 +16,9 @@ fn user_of(tenant: i32, name: &str) -> Result<Principal> {
 }
 
 async fn sign_in(State(pool): State<PgPool>, cookies: Cookies) -> Result<Principal> {
-    let login = sqlx::query_as("SELECT tenant, name FROM logins WHERE token = $1");
-    let login = login.bind(cookies.get("session")).fetch_optional(&pool).await?;
+    let query = sqlx::query_as("SELECT tenant, name FROM logins WHERE token = $1");
+    let query = query.bind(cookies.get("session"));
+    let login: Option<(i32, String)> = query.fetch_optional(&pool).await?;
     let Some((tenant, name)) = login else {
         return refuse("unauthorized", "Please sign in.");
     };
