@@ -33,6 +33,7 @@ mod failing;
 mod fan_out;
 mod filters;
 mod gate;
+mod joined;
 mod joining;
 mod lending;
 mod load;

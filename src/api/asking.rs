@@ -12,6 +12,7 @@ use serde_json::value::RawValue;
 use thiserror::Error;
 use tokio::time::{sleep, timeout_at};
 
+use super::topic::CANNOT_JOIN;
 use super::users::User;
 use crate::{
     base::clock,
@@ -65,7 +66,9 @@ impl User {
         within: Duration,
     ) -> Result<A, AskError> {
         let hub = &self.topic().hub;
-        hub.warn_if_uncommitted("it asks a device");
+        if CurrentCall::is_in_transaction() {
+            return Err(AskError::InTransaction);
+        }
         let deadline = clock::now().checked_add(within).unwrap_or_else(clock::far_off);
         let data = serde_json::value::to_raw_value(&data);
         let data = data.map_err(|error| JsonError::Write { reason: error.to_string() })?;
@@ -166,6 +169,9 @@ pub enum AskError {
         /// What the device has said.
         reason: String,
     },
+    /// The running handler takes `Tx`, and a rollback could not undo this. Trying again does not help.
+    #[error("{CANNOT_JOIN}: ask in a handler without `Tx`, or in a spawned task")]
+    InTransaction,
     /// The data cannot be written, and nothing has begun. Or a device has run, and its answer has another type.
     #[error(transparent)]
     Json(#[from] JsonError),

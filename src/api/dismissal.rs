@@ -4,9 +4,13 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::{session::ClusterHandle, topic::Topic, users::User};
+use super::{
+    session::ClusterHandle,
+    topic::{CANNOT_JOIN, Topic},
+    users::User,
+};
 use crate::{
-    hub::Hub,
+    hub::{CurrentCall, Hub},
     id::{Principal, TopicName},
     proto::{Close, Dismissal, Dismissed},
 };
@@ -98,6 +102,7 @@ impl User {
     ///
     /// - If a handler rechecks its own caller, that connection gets only the answer, and waits up to 3 s for it. The
     ///   handler's events follow on the next connection.
+    /// - In a handler that takes `Tx`, this acts between the commit and the answer.
     /// - Ephemeral events are lost while a device reconnects.
     /// - If your own server runs a middleware before the node, the node cannot see a request that is still in there.
     ///   To cover that moment, check the login in the sign-in too.
@@ -122,7 +127,10 @@ impl User {
     pub async fn recheck(&self) -> Result<(), DismissError> {
         let Some(user) = &self.principal else { return Ok(()) };
         let hub = &self.topic().hub;
-        hub.warn_if_uncommitted("it rechecks a user");
+        if CurrentCall::is_in_transaction() {
+            CurrentCall::with_joined(|joined| joined.rechecks.push(user.clone()));
+            return Ok(());
+        }
         hub.recheck(user).map_err(|_| DismissError::ShuttingDown)?;
         hub.until_peers_have_applied().await;
         Ok(())
@@ -136,6 +144,9 @@ async fn dismiss(
     topic: Option<TopicName>,
     close: &Close,
 ) -> Result<(), DismissError> {
+    if CurrentCall::is_in_transaction() {
+        return Err(DismissError::InTransaction);
+    }
     let dismissal = Dismissal::new(Dismissed::Person { principal: person.clone(), topic }, close);
     hub.dismiss(dismissal).map_err(|_| DismissError::ShuttingDown)?;
     hub.until_peers_have_applied().await;
@@ -146,6 +157,9 @@ async fn dismiss(
 #[derive(Clone, Copy, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum DismissError {
+    /// The running handler takes `Tx`, and a rollback could not undo this. Trying again does not help.
+    #[error("{CANNOT_JOIN}: take the right away in the database, and call `tx.recheck`")]
+    InTransaction,
     /// This node is shutting down. Another node can do it.
     #[error("this node is shutting down: ask another node")]
     ShuttingDown,

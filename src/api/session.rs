@@ -187,6 +187,7 @@ impl Session {
     ///
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn send(&self, message: impl Into<Message>) -> Result<Receipt, PublishError> {
+        super::topic::check_no_transaction(super::topic::SESSION_ADVICE)?;
         self.send_with_cause(message.into(), None)
     }
 

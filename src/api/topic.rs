@@ -18,7 +18,7 @@ use crate::{
     message::{JsonError, Message},
     proto::{
         self, Accounting, HandlerRun, Recipients, Refused,
-        wire::{channels::USERS, maps},
+        wire::{MAX_MESSAGE_BYTES, channels::USERS, maps},
     },
 };
 
@@ -58,6 +58,9 @@ impl Topic {
     ///
     /// Messages published on one node reach every session in the order in which they were
     /// published. Messages from different nodes may reach different sessions in different orders.
+    ///
+    /// In a handler that takes `Tx`, the message is published only after the commit. Its receipt then names no message,
+    /// and waits for nothing.
     ///
     /// # Errors
     ///
@@ -280,9 +283,9 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`PublishError::ShuttingDown`]: nothing changed.
+    /// [`PublishError`]: nothing changed.
     pub fn cancel(&self, name: &str) -> Result<bool, PublishError> {
-        self.hub.warn_if_uncommitted("it cancels a timer");
+        check_no_transaction(TIMER_ADVICE)?;
         Ok(self.hub.effect(|core, now| core.cancel_later(self.name(), name, now))?)
     }
 
@@ -308,7 +311,7 @@ impl Topic {
         }
         let message = self.filter(message)?;
         let key = (self.name(), name);
-        self.hub.warn_if_uncommitted("it sets a timer");
+        check_no_transaction(TIMER_ADVICE)?;
         self.hub.refresh_wall_clock();
         let accepted =
             self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;
@@ -389,8 +392,8 @@ impl Topic {
         if DryRun::is_running() {
             return Ok(Receipt::of_dry_run(Arc::clone(&self.hub)));
         }
-        if matches!(to, Recipients::Everyone) {
-            self.hub.warn_if_uncommitted("it emits or invalidates");
+        if CurrentCall::is_in_transaction() {
+            return self.join_transaction(identity, &to, &message);
         }
         let id = traced(&self.name, self.filter_as(filtered_as, message)?, |message| {
             drop(message.as_bytes().clone()); // The first clone allocates, which must not happen under the lock.
@@ -408,7 +411,46 @@ impl Topic {
         self.hub.warn_of_other_data(&self.name);
         Ok(Receipt::new(id, Arc::clone(&self.hub)))
     }
+
+    /// Leaves a message to the current call's transaction. The relay filters and publishes it after the commit.
+    fn join_transaction(
+        &self,
+        identity: Identity,
+        to: &Recipients,
+        message: &Message,
+    ) -> Result<Receipt, PublishError> {
+        // The id of a session is secret, and the relay of an older node would send the message to all.
+        if !matches!(to, Recipients::Everyone) || self.name.is_private() {
+            return Err(PublishError::InTransaction { advice: SESSION_ADVICE });
+        }
+        if message.len() > MAX_MESSAGE_BYTES {
+            return Err(PublishError::TooLarge { bytes: message.len() });
+        }
+        let key = if let Identity::Key(key) = identity { Some(key) } else { None };
+        match CurrentCall::with_joined(|joined| joined.add(&self.name, key, message)) {
+            Some(Err(advice)) => Err(PublishError::InTransaction { advice }),
+            _ => Ok(Receipt::of_dry_run(Arc::clone(&self.hub))),
+        }
+    }
 }
+
+/// Fails with `advice` if the current call has a transaction, whose rollback could not undo an effect.
+pub(super) fn check_no_transaction(advice: &'static str) -> Result<(), PublishError> {
+    if CurrentCall::is_in_transaction() {
+        return Err(PublishError::InTransaction { advice });
+    }
+    Ok(())
+}
+
+/// How the text of each error `InTransaction` begins.
+pub(super) const CANNOT_JOIN: &str =
+    "this cannot join the transaction of a handler that takes `Tx`";
+
+pub(super) const SESSION_ADVICE: &str =
+    "emit to the whole topic or to a user, return it as the answer, or make the event ephemeral";
+
+const TIMER_ADVICE: &str =
+    "store the time in a table that a job reads, or use timers in a handler without `Tx`";
 
 impl fmt::Debug for Topic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -438,6 +480,12 @@ pub enum PublishError {
         filter: String,
         /// The reason that the filter gives.
         reason: String,
+    },
+    /// The running handler takes `Tx`, and a rollback could not undo this. Trying again does not help.
+    #[error("{CANNOT_JOIN}: {advice}")]
+    InTransaction {
+        /// What to do instead.
+        advice: &'static str,
     },
     /// The key is not valid. Trying again does not help.
     #[error("invalid message key: it has {} bytes, and 1 to 128 are allowed", .0.bytes)]

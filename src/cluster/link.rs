@@ -131,7 +131,8 @@ pub(super) async fn greet(
     let name = local.name_for(connection.remote_address()).await;
     let have = local.hub.with_core_yielding(|core, _| core.replica().applied().clone()).await;
     let own = Hello::new(&local.cluster, local.key.id(), name, have, proof);
-    let own = own.speaking(local.protocol);
+    let mut own = own.speaking(local.protocol);
+    own.database = local.hub.join_status().database();
     let addr = connection.remote_address();
     let was_outdated = local.hub.join_status().reachability().is_outdated(addr);
     let greeting = exchange(&connection, &own, was_outdated);
@@ -372,6 +373,12 @@ impl GreetError {
     pub(super) fn is_oneself(&self, connection: &Connection) -> bool {
         matches!(self, Self::Refused(Refusal::Oneself))
             || is_closed_with(connection, Refusal::Oneself.code())
+    }
+
+    /// Returns whether the two nodes use different databases. Either end may notice that first.
+    pub(super) fn is_of_other_database(&self, connection: &Connection) -> bool {
+        matches!(self, Self::Refused(Refusal::Database))
+            || is_closed_with(connection, Refusal::Database.code())
     }
 
     /// Returns whether the peer is no node of this cluster.

@@ -32,6 +32,8 @@ pub(crate) struct JoinStatus {
     /// Why the node sends its clients away, with a text for each reason. Unlike the rest, these can come back.
     unfit: RwLock<SmallMap<Unfit, String>>,
     unfit_changed: Notify,
+    /// The database of the application, if it is known. A peer with another one is refused.
+    database: Mutex<Option<String>>,
 }
 
 /// A reason why a node that has joined sends its clients to other nodes.
@@ -100,6 +102,21 @@ impl JoinStatus {
     pub(crate) fn handle_outdated_peer(&self, addr: SocketAddr, now: Instant) {
         self.update(now, |search| search.last_refusal = Some((now, Refusal::OUTDATED)));
         self.reachability().handle_outdated(addr, now);
+    }
+
+    /// Notes that the node at `addr` has this cluster's name, and another database.
+    pub(crate) fn handle_other_database(&self, addr: SocketAddr, now: Instant) {
+        self.update(now, |search| search.last_refusal = Some((now, Refusal::OTHER_DATABASE)));
+        self.reachability().handle_rejected(addr, now);
+    }
+
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn set_database(&self, identity: Option<String>) {
+        *self.database.lock() = identity;
+    }
+
+    pub(crate) fn database(&self) -> Option<String> {
+        self.database.lock().clone()
     }
 
     /// Notes that a peer knows another node at this node's address.

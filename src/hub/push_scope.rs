@@ -10,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 use tokio_util::sync::CancellationToken;
 
-use super::{CallTally, Hub, Incident, asked_questions::AskedQuestions};
+use super::{CallTally, Hub, Incident, asked_questions::AskedQuestions, joined::Joined};
 use crate::{
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     message::Message,
@@ -83,6 +83,7 @@ struct TransactionFacts {
     until: Option<u64>,
     local_id: OnceCell<String>,
     is_open: Cell<bool>,
+    joined: RefCell<Joined>,
 }
 
 impl CurrentCall {
@@ -174,6 +175,16 @@ impl CurrentCall {
         CALL.try_with(|call| change(&mut call.tally.borrow_mut())).ok()
     }
 
+    /// Returns whether the current call's handler runs in a transaction. An effect that cannot join that must fail.
+    pub(crate) fn is_in_transaction() -> bool {
+        CALL.try_with(|call| call.transaction.is_open.get()).unwrap_or(false)
+    }
+
+    /// Changes what has joined the current call's transaction. Returns `None` outside a call.
+    pub(crate) fn with_joined<T>(change: impl FnOnce(&mut Joined) -> T) -> Option<T> {
+        CALL.try_with(|call| change(&mut call.transaction.joined.borrow_mut())).ok()
+    }
+
     /// Publishes a message, unless it repeats one that an earlier run of the current call has published.
     pub(crate) fn publish(
         core: &mut Core,
@@ -256,6 +267,7 @@ impl CurrentCall {
     pub(crate) async fn in_transaction<T>(handler: impl Future<Output = T>) -> T {
         let set_open =
             |is_open| CALL.try_with(|call| call.transaction.is_open.set(is_open)).unwrap_or(());
+        Self::with_joined(|joined| *joined = Joined::default());
         set_open(true);
         let _closing = scopeguard::guard((), |()| set_open(false));
         handler.await
@@ -277,7 +289,6 @@ impl Drop for CurrentCall {
 impl Hub {
     /// Takes access away. If that ends the session of the current call, the session first carries the answer.
     pub(crate) fn dismiss(self: &Arc<Self>, dismissal: Dismissal) -> Result<(), Refused> {
-        self.warn_if_uncommitted("it changes access");
         let caller = CurrentCall::waiting_session();
         self.effect(|core, now| match caller {
             Some(caller) if dismissal.ends(caller, core.replica()) => {
@@ -287,13 +298,6 @@ impl Hub {
             }
             _ => core.dismiss(dismissal, now),
         })
-    }
-
-    /// Warns if the current call has an open transaction, for whose commit this effect does not wait.
-    pub(crate) fn warn_if_uncommitted(&self, effect: &str) {
-        if CALL.try_with(|call| call.transaction.is_open.get()).unwrap_or(false) {
-            self.warnings().note(Incident::BeforeCommit, current_handler(), effect);
-        }
     }
 
     /// Warns if the current call has just caused a gap in `topic`, by repeating an event with other data.

@@ -53,8 +53,7 @@ impl CountKey {
     fn new(incident: Incident, who: impl Display) -> Self {
         let is_separate = matches!(
             incident,
-            Incident::BeforeCommit
-                | Incident::CertificateExpiry
+            Incident::CertificateExpiry
                 | Incident::Database
                 | Incident::LicenseFile
                 | Incident::SecondRun
@@ -227,10 +226,8 @@ incidents! {
         nodes have the same `App`";
     SecondRun, "second_run": "a handler ran again and emitted other data in place of an earlier event, so its readers got \
         a gap: give such events keys, with `emit_once` or `publish_once`";
-    BeforeCommit, "before_commit": "a handler that takes `Tx` has acted before its commit, which a rollback cannot undo: \
-        use `tx.emit`, `tx.invalidate` or `tx.recheck`";
     Database, "database": "work waits for PostgreSQL";
-    Schema, "schema": "the database has an old schema, which lets roles emit that may only read, and is slow with bulks: \
+    Schema, "schema": "the database has an old schema, which lets roles emit that may only read: \
         call `postgres::install` as its owner, or run `postgres::SCHEMA` as a migration";
     Relay, "relay": "the relay is behind, so committed events wait in PostgreSQL: look for a bulk, at the warnings \
         `database` and `overload`, and at the error here";

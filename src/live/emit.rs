@@ -22,6 +22,8 @@ use crate::{
 impl Topic {
     /// Sends an event to all subscribers of this topic, on every node. Returns as soon as this node has it.
     ///
+    /// In a handler that takes `Tx`, the event is sent only if its transaction commits.
+    ///
     /// To wait until other nodes or all subscribers have it, [publish](Self::publish) its [message](Event::message).
     ///
     /// # Errors

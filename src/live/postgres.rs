@@ -2,6 +2,7 @@
 //! which the [`Relay`] publishes.
 
 mod backlog;
+mod baseline;
 mod calls;
 mod chores;
 mod connections;
@@ -27,7 +28,10 @@ mod watchlist;
 
 use std::{
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -46,6 +50,7 @@ use self::{
     reads::ReadShares,
     record::CallRecord,
     roles::Roles,
+    schema::REVISION,
     sql::quote,
     status::RelayStatus,
     turns::Turns,
@@ -66,13 +71,14 @@ use crate::{
     id::TopicName,
 };
 
-/// After how long without any answer of the database a run is given up, so that another node can try.
+/// After how long without any answer of the database a run is given up, if a peer has the database or
+/// logging in fails. Otherwise a pooler may only be full, and more runs would fill it further.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
 
 const CHECK_MOVED_EVERY: Duration = Duration::from_millis(250);
 
 /// The subject of the warning about an old schema.
-const OLD_SCHEMA: &str = "revision 1";
+const OLD_SCHEMA: &str = "the schema `exosphere`";
 
 impl<S> App<S> {
     /// Lets handlers, queries and loads take a [`Tx`] from this pool, and publishes the events that the database commits.
@@ -95,6 +101,8 @@ pub(crate) struct Database {
     patience: Semaphore,
     read_shares: ReadShares,
     committed: Notify,
+    /// True while this node leaves its work to peers that have the database.
+    is_left_to_peers: AtomicBool,
     pub(crate) status: RelayStatus,
 }
 
@@ -109,6 +117,7 @@ impl Database {
             turns: Turns::new(1),
             patience: Semaphore::new(1),
             committed: Notify::new(),
+            is_left_to_peers: false.into(),
             status: RelayStatus::default(),
         }
     }
@@ -116,6 +125,15 @@ impl Database {
     /// Looks after the connections. Never ends.
     pub(crate) async fn maintain(&self, tasks: &Tasks) {
         tokio::join!(self.line.run(), self.connections.keep_spares(tasks));
+    }
+
+    pub(crate) fn set_left_to_peers(&self, is_left: bool) {
+        self.is_left_to_peers.store(is_left, Relaxed);
+    }
+
+    /// Returns a text that differs between databases, unless the server does not show its identifier.
+    pub(crate) fn identity(&self) -> Option<String> {
+        self.line.identity()
     }
 
     /// Returns why this node lacks the database, or is too far from it to serve beside nodes that are not.
@@ -140,6 +158,9 @@ impl Database {
         let lacking = health.why_lacking(now);
         if let Some(why) = &lacking {
             health.handle_trouble(Trouble::Unreachable, Some(why), now);
+            if health.is_queued(now) {
+                health.handle_trouble(Trouble::Pooler, None, now);
+            }
             self.status.handle_lack(peer_has_database);
         } else if let Some(why) = health.why_slowed(now) {
             health.handle_trouble(Trouble::Distant, Some(&why), now);
@@ -158,8 +179,10 @@ impl Database {
         });
         warnings.set(Incident::Relay, "the outbox", why);
 
-        let is_old = !self.line.has_current_schema();
-        warnings.set(Incident::Schema, OLD_SCHEMA, is_old.then_some("this version has revision 2"));
+        let revision = self.line.revision();
+        let why =
+            (revision < REVISION).then(|| format!("it has revision {revision} of {REVISION}"));
+        warnings.set(Incident::Schema, OLD_SCHEMA, why);
     }
 
     /// Runs a call, unless this node has lost the database, and another has taken over the session. That node is faster,
@@ -193,6 +216,7 @@ impl Database {
             }
             if let Some(why) = health.why_lacking(now)
                 && health.silent_for(now) >= GIVE_UP_AFTER
+                && (health.cannot_log_in() || self.is_left_to_peers.load(Relaxed))
             {
                 return Err(
                     Retry::because(format!("this node cannot use the database: {why}")).into()

@@ -411,6 +411,9 @@ impl Builder {
         let hub = Hub::new(key.id(), self.limits.to_core_limits(&self.core), tasks.clone());
         let hub = Arc::new(hub.with_gate(self.gate));
         hub.filters().set(self.filters);
+        #[cfg(feature = "sqlx-0_9")]
+        hub.join_status()
+            .set_database(self.database.as_ref().and_then(|database| database.identity()));
         swappable::prepare_core(&hub, self.retention, &self.mesh);
         let store = open_store(self.store.clone(), &mut self.mesh, &hub, &span).await?;
         let is_one_machine = self.mesh.backplane.as_ref().is_some_and(|broker| broker.is_local());

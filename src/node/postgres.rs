@@ -57,6 +57,8 @@ impl Node {
         database.warn(hub.warnings(), peer_has_database, now);
         let was_lasting = outage.is_lasting();
         outage.handle_check(lacking.is_some() && peer_has_database, now);
+        database.set_left_to_peers(outage.is_lasting());
+        hub.join_status().set_database(database.identity());
         let access = match lacking {
             None if database.is_near() => DatabaseAccess::Near,
             None => DatabaseAccess::Far,

@@ -1,12 +1,14 @@
 //! `Tx` and the relay, with a real PostgreSQL. In `faults.rs`, nodes and databases fail. In `weak.rs`, they half work.
 
 mod calls;
+mod effects;
 mod faults;
 mod guide;
 mod locks;
 mod queries;
 mod relay;
 mod released;
+mod resets;
 mod revisions;
 mod rights;
 mod weak;
@@ -23,7 +25,7 @@ use sqlx::{PgPool, postgres::PgPoolOptions};
 
 use crate::{
     postgres::Postgres,
-    support::{Place, TIMEOUT, Tower, within},
+    support::{Place, TIMEOUT, Tower, until, within},
 };
 
 const ADDED: Event<String> = Event::new("added");
@@ -140,4 +142,31 @@ async fn a_node_says_what_is_wrong_with_its_schema_or_its_application() {
 
     site.run(postgres::SCHEMA).await;
     site.place.node().mount(app()).start().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn nodes_with_one_cluster_name_and_two_databases_refuse_each_other() {
+    let (site, elsewhere) = (Site::new().await, Site::new().await);
+    site.run("CREATE DATABASE staging").await;
+    let staging = site.server.url().replace(
+        &format!("{}/postgres", site.server.port),
+        &format!("{}/staging", site.server.port),
+    );
+    let staging = PgPool::connect(&staging).await.unwrap();
+    postgres::install(&staging).await.unwrap();
+    let mut towers = Vec::new();
+
+    for pool in [&site.pool, &site.pool, &staging, &elsewhere.pool] {
+        towers.push(site.start_with(pool, Channel::new(anyone)).await);
+    }
+
+    for (tower, members) in towers.iter().zip([2, 2, 1, 1]) {
+        let warnings = || tower.node.report().warnings.into_iter();
+        let is_warned = || warnings().any(|warning| warning.message.contains("another database"));
+        let count = || tower.node.members().current().members().len();
+        until("the node says why", || is_warned() || count() > members).await;
+        until("the nodes of one database meet", || count() >= members).await;
+        assert_eq!(count(), members);
+    }
 }

@@ -61,6 +61,9 @@ impl From<PublishError> for Close {
             PublishError::TooLarge { .. } => CloseCode::TooLarge,
             PublishError::Json(invalid) => return invalid.into(),
             PublishError::TooManyTopics => return topic_limit().into(),
+            PublishError::InTransaction { .. } => {
+                return FailedCall::new(CloseCode::Internal, NOT_HANDLED, &cause).into();
+            }
             // The client should continue on another node.
             PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
             // The client must not learn the names of the application's filters.

@@ -48,6 +48,12 @@ impl SqlFault {
             // Too many connections, and a server that stops or starts.
             "53300" | "57P01" | "57P02" | "57P03" | "57P05" => Some(Self::Connection),
             "0A000" if report.routine() == Some("RevalidateCachedQuery") => Some(Self::Connection),
+            // A wrong user, password or database, or a missing right.
+            "28000" | "28P01" | "3D000" | "42501" => None,
+            // The connection ends, whatever the code is. So a commit may have succeeded.
+            _ if matches!(report.severity(), PgSeverity::Fatal | PgSeverity::Panic) => {
+                Some(Self::Connection)
+            }
             // The server itself names its routine, and goes on after an `ERROR`, such as for a missing parameter.
             _ if report.severity() == PgSeverity::Error && report.routine().is_some() => None,
             // The class of connection errors, which PgBouncer uses too.

@@ -3,8 +3,9 @@
 
 use thiserror::Error;
 
-use super::Topic;
+use super::{CANNOT_JOIN, Topic};
 use crate::{
+    hub::CurrentCall,
     id::{InvalidTopicName, MessageId, SessionId},
     proto::{Closures, Recipients, Refused},
 };
@@ -118,7 +119,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn close(&self) -> Result<(), ClosureError> {
-        Ok(self.hub.effect(|core, now| core.set_closed(&self.name, true, now))?)
+        self.set_closed(true)
     }
 
     /// Opens this topic again on every node. Sessions that were in it must join it again. Harmless if it is
@@ -132,7 +133,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing changed.
     pub async fn open(&self) -> Result<(), ClosureError> {
-        Ok(self.hub.effect(|core, now| core.set_closed(&self.name, false, now))?)
+        self.set_closed(false)
     }
 
     /// Returns whether this topic is closed, as far as this node has heard.
@@ -140,7 +141,17 @@ impl Topic {
         self.hub.with(|core, _| core.is_closed(&self.name))
     }
 
+    fn set_closed(&self, is_closed: bool) -> Result<(), ClosureError> {
+        if CurrentCall::is_in_transaction() {
+            return Err(ClosureError::InTransaction);
+        }
+        Ok(self.hub.effect(|core, now| core.set_closed(&self.name, is_closed, now))?)
+    }
+
     fn withdraw_from(&self, id: MessageId, from: Recipients) -> Result<(), WithdrawError> {
+        if CurrentCall::is_in_transaction() {
+            return Err(WithdrawError::InTransaction);
+        }
         Ok(self.hub.effect(|core, now| core.withdraw(&self.name, id, from, now))?)
     }
 }
@@ -190,6 +201,9 @@ impl From<Refused> for JoinError {
 #[derive(Clone, Copy, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum WithdrawError {
+    /// The running handler takes `Tx`, and a rollback could not undo this. Trying again does not help.
+    #[error("{CANNOT_JOIN}: do it in a handler without `Tx`")]
+    InTransaction,
     /// This node does not have the message: all sessions have it, it has expired, it has not arrived here
     /// yet, or it belongs to another topic. Trying again helps if the message has not arrived yet.
     #[error(
@@ -250,6 +264,9 @@ impl From<Refused> for ResumeError {
 #[derive(Clone, Copy, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum ClosureError {
+    /// The running handler takes `Tx`, and a rollback could not undo this. Trying again does not help.
+    #[error("{CANNOT_JOIN}: do it in a handler without `Tx`")]
+    InTransaction,
     /// This node is shutting down. Another node may carry out the request.
     #[error("this node is shutting down: ask another node")]
     ShuttingDown,

@@ -148,7 +148,10 @@ impl<T> TopicMap<T> {
         if DryRun::is_running() {
             return Ok(Receipt::of_dry_run(Arc::clone(hub)));
         }
-        hub.warn_if_uncommitted("it writes to a map");
+        super::check_no_transaction(
+            "keep the value in a table, or write to the map in a handler without `Tx`",
+        )
+        .map_err(MapError::Topic)?;
         // A write must beat the values that this node is about to get.
         hub.until_caught_up().await;
         // Otherwise an import would starve the node's other tasks, and outrun its peers.

@@ -1,7 +1,7 @@
 //! [`Receipt`], which reports what becomes of a published message.
 //!
 //! A *dry run* is a call of `ready` or `disconnect` for a client without a session. It publishes nothing, so its
-//! receipts have nothing to wait for.
+//! receipts have nothing to wait for. Neither have those of messages that join a transaction.
 
 use std::{fmt, sync::Arc};
 

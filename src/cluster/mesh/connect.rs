@@ -13,6 +13,7 @@ use crate::{
         link::{GreetedConnection, LocalNode, greet},
     },
     hub::Incident,
+    proto::wire::Refusal,
 };
 
 /// The timeout of a dial. QUIC retransmits handshake packets with a backoff that reaches a second, so a new
@@ -57,6 +58,10 @@ pub(super) async fn establish(
             Ok(greeted) => return Some(greeted),
             Err(error) if error.is_oneself(&connection) => {
                 hub.join_status().reachability().handle_own(addr, clock::now())
+            }
+            Err(error) if error.is_of_other_database(&connection) => {
+                hub.join_status().handle_other_database(addr, clock::now());
+                hub.warnings().note(Incident::Greeting, addr, Refusal::OTHER_DATABASE);
             }
             Err(error) if error.is_offence() => {
                 if error.is_outdated() {

@@ -344,6 +344,7 @@ impl From<PublishError> for Problem {
             PublishError::Filtered { .. }
             | PublishError::TooManyTopics
             | PublishError::TooManyWaiting
+            | PublishError::InTransaction { .. }
             | PublishError::TopicClosed => StatusCode::CONFLICT,
             PublishError::InvalidKey(_)
             | PublishError::InvalidTopicName(_)
@@ -374,7 +375,9 @@ impl From<WithdrawError> for Problem {
         let status = match err {
             WithdrawError::NotKept => StatusCode::NOT_FOUND,
             WithdrawError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
-            WithdrawError::TooManySessions { .. } => StatusCode::CONFLICT,
+            WithdrawError::InTransaction | WithdrawError::TooManySessions { .. } => {
+                StatusCode::CONFLICT
+            }
         };
         Self::new(status, err.to_string())
     }
@@ -394,7 +397,7 @@ impl From<ClosureError> for Problem {
     fn from(err: ClosureError) -> Self {
         let status = match err {
             ClosureError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
-            ClosureError::TooMany => StatusCode::CONFLICT,
+            ClosureError::InTransaction | ClosureError::TooMany => StatusCode::CONFLICT,
         };
         Self::new(status, err.to_string())
     }

@@ -12,7 +12,7 @@ import { nodeLink } from "./parts.js";
 const HELP = [
   [/^license_/, "licence", "Licence"],
   [/^(sessions|push_wait)$/, "sessions", "Sessions"],
-  [/^(second_run|before_commit|change)$/, "calls", "Calls"],
+  [/^(second_run|change)$/, "calls", "Calls"],
   [/^(topics|topic_overflow|topic_name|unserved_topic|exclusive_names|state.*|publish.*)$/, "topics", "Topics"],
   [/^(overload|connections|polls|accept|head|events|control_.*)$/, "statistics", "Statistics"],
   [/^(host|token.*|tls_file|certificate.*)$/, "configuration", "Configuration"],

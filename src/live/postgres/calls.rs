@@ -9,7 +9,7 @@ use super::{
     Database,
     health::Trouble,
     lease::Lease,
-    record::{CallRecord, IS_REPEAT},
+    record::{CallRecord, IS_REPEAT, explain_mistake},
     sql::has_code,
     transaction::{AfterCommit, NO_WAIT, SHORT_WAIT, Topics, Transaction, is_conflict},
     tx::{Purpose, Tx},
@@ -64,9 +64,15 @@ impl Database {
             let running = handler.call_with(CallReason::Call(session, data), vec![Box::new(tx)]);
             let result = gone.run_until_cancelled(CurrentCall::in_transaction(running)).await;
             let mut transaction = loan.end()?;
+            let result = match result {
+                Some(Ok(outcome)) if !transaction.must_run_again => {
+                    Some(transaction.finish().await.map(|()| outcome).map_err(explain_mistake))
+                }
+                result => result,
+            };
             let lease = &mut transaction.lease;
             let answer = match result {
-                None => return Err(lease.why_gone().await.into()),
+                None => return Err(lease.why_gone().await),
                 Some(_) if transaction.must_run_again => {
                     lease.roll_back(None).await;
                     CurrentCall::with_run(HandlerRun::restart);
@@ -105,7 +111,7 @@ impl Database {
             // A busy topic goes only to calls that wait in the database. But many such waits would fill the pool.
             let patience = (tries > 0).then(|| self.patience.try_acquire());
             let wait = if matches!(patience, Some(Err(_))) { NO_WAIT } else { SHORT_WAIT };
-            let expressions = record.begin_sql(topics, wait, self.line.has_current_schema());
+            let expressions = record.begin_sql(topics, wait, self.line.revision() >= 2);
             match self.connections.begin("", &expressions).await {
                 Err(error) if is_conflict(&error) => drop(patience),
                 begun => return begun,

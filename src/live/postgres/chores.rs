@@ -93,7 +93,7 @@ impl Chores<'_> {
         let ids = array(rows.iter().map(|row| row.id));
         let keys = array(rows.iter().map(|row| row.key));
         let mut sql = format!("{SETTINGS}; SELECT exosphere._clean({ids}, {keys})");
-        if self.database.line.has_current_schema() {
+        if self.database.line.revision() >= 2 {
             sql += &record_sql(newest, &reported);
         }
         self.database.connections.run(&sql).await?;

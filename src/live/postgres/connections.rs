@@ -12,9 +12,9 @@ use std::{
 
 use parking_lot::Mutex;
 use sqlx::{
-    Connection as _, PgPool, Postgres,
+    Connection as _, PgConnection, PgPool, Postgres,
     pool::PoolConnection,
-    postgres::{PgRow, PgTransactionManager},
+    postgres::{PgConnectOptions, PgRow, PgTransactionManager},
 };
 use sqlx_core::transaction::TransactionManager as _;
 use tokio::{
@@ -24,6 +24,7 @@ use tokio::{
 use tracing::Span;
 
 use super::{
+    baseline::Baseline,
     health::{Health, Trouble},
     lease::Lease,
     sql::{fetch, is_timeout, within},
@@ -46,6 +47,8 @@ const RETURN_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) struct Connections {
     pub(super) pool: PgPool,
+    /// Is set before the node starts.
+    pub(super) baseline: OnceLock<Baseline>,
     pub(super) health: Health,
     pub(super) watchlist: Watchlist,
     permits: Arc<Semaphore>,
@@ -67,6 +70,7 @@ impl Connections {
         Self {
             permits: Arc::new(Semaphore::new(max_leases(&pool))),
             pool,
+            baseline: OnceLock::new(),
             health: Health::new(clock::now()),
             watchlist: Watchlist::new(uuid::Uuid::new_v4().as_fields().0),
             spares: Mutex::new(None),
@@ -194,6 +198,15 @@ impl Held {
         };
         let _ = within(RETURN_WITHIN, returning).await;
     }
+}
+
+/// Opens a connection that has run the pool's `after_connect`, also if the pool is full.
+pub(super) async fn connect_outside(
+    pool: &PgPool,
+    options: PgConnectOptions,
+) -> sqlx::Result<PgConnection> {
+    let copy = pool.options().clone().min_connections(0).max_connections(1);
+    Ok(copy.connect_lazy_with(options).acquire().await?.detach())
 }
 
 /// Returns one less than the pool has connections. So a handler can also use the pool itself, without a deadlock.

@@ -43,6 +43,7 @@ const OVER_AFTER: Duration = Duration::from_secs(4);
 /// What makes work wait. Each can cause those below it, so a warning names the first one.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Trouble {
+    Pooler,
     Unreachable,
     Distant,
     Replica,
@@ -55,7 +56,8 @@ pub(super) enum Trouble {
 }
 
 impl Trouble {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
+        Self::Pooler,
         Self::Unreachable,
         Self::Distant,
         Self::Replica,
@@ -70,6 +72,10 @@ impl Trouble {
     /// Returns what is wrong, and what to do.
     pub(super) fn texts(self) -> (&'static str, &'static str) {
         match self {
+            Self::Pooler => (
+                "connecting works, but statements get no turn",
+                "a pooler such as PgBouncer may be full. It needs the sum of all pools, and one more for each node",
+            ),
             Self::Unreachable => {
                 ("this node cannot use the database", "check the server, and the way to it")
             }
@@ -110,6 +116,7 @@ struct State {
     answered_at: Instant,
     /// The line's last error since then.
     error: Option<String>,
+    login: Login,
     /// How long the line's last check has taken.
     round_trip: Duration,
     /// Whether the line has timed out since then. Other connections may still get their slow answers.
@@ -120,6 +127,14 @@ struct State {
     /// Whether the line's last check could only read. The answers to reads say nothing about that.
     is_read_only: bool,
     troubles: BTreeMap<Trouble, Spell>,
+}
+
+/// What has become of the line's attempts to connect since the last answer. A full pooler still lets it log in.
+#[derive(Clone, Copy)]
+enum Login {
+    Unknown,
+    Works { since: Instant },
+    Fails,
 }
 
 /// A time in which a trouble was met again and again.
@@ -134,6 +149,7 @@ impl Health {
         Self(Mutex::new(State {
             answered_at: now,
             error: None,
+            login: Login::Unknown,
             round_trip: Duration::ZERO,
             has_timed_out: false,
             is_near: false,
@@ -147,6 +163,7 @@ impl Health {
         let mut state = self.0.lock();
         state.answered_at = now;
         state.error = None;
+        state.login = Login::Unknown;
     }
 
     pub(super) fn handle_check(&self, began: Instant, now: Instant) {
@@ -167,6 +184,18 @@ impl Health {
         let mut state = self.0.lock();
         state.error = Some(error.to_string());
         state.has_timed_out |= is_timeout(error);
+    }
+
+    pub(super) fn handle_login(&self, now: Instant) {
+        let mut state = self.0.lock();
+        if !matches!(state.login, Login::Works { .. }) {
+            state.login = Login::Works { since: now };
+        }
+    }
+
+    pub(super) fn handle_failed_login(&self, error: &sqlx::Error) {
+        self.handle_error(error);
+        self.0.lock().login = Login::Fails;
     }
 
     pub(super) fn handle_trouble(&self, trouble: Trouble, detail: Option<&str>, now: Instant) {
@@ -218,6 +247,15 @@ impl Health {
             return None;
         }
         Some(self.0.lock().error.clone().unwrap_or_else(|| "it does not answer".to_owned()))
+    }
+
+    /// Returns whether the line can log in, and then waits in vain for an answer.
+    pub(super) fn is_queued(&self, now: Instant) -> bool {
+        matches!(self.0.lock().login, Login::Works { since } if now >= since + LONG_WAIT)
+    }
+
+    pub(super) fn cannot_log_in(&self) -> bool {
+        matches!(self.0.lock().login, Login::Fails)
     }
 
     pub(super) fn is_near(&self) -> bool {

@@ -1,9 +1,10 @@
 //! [`Lease`]: one connection of the pool, for one transaction.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{future::ready, io, sync::Arc, time::Duration};
 
+use futures_util::TryStreamExt as _;
 use sqlx::{
-    AssertSqlSafe, Connection as _, PgConnection, SqlSafeStr as _,
+    AssertSqlSafe, Connection as _, Executor as _, PgConnection, Row as _, SqlSafeStr as _,
     postgres::{PgRow, PgTransactionManager},
 };
 use sqlx_core::transaction::TransactionManager as _;
@@ -15,7 +16,7 @@ use super::{
     sql::{fetch, is_timeout, within},
     watchlist::Mark,
 };
-use crate::{api::handler::SqlFault, base::clock};
+use crate::{api::handler::SqlFault, base::clock, live::HandlerError};
 
 /// For how long a call waits for a statement of the library. It then tries again.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -26,17 +27,29 @@ const LAST_WORDS_WITHIN: Duration = Duration::from_millis(300);
 /// The SQL expression for the text that [`Lease::stash`] has sent.
 pub(super) const STASHED: &str = "current_setting('exosphere.data')";
 
-/// Dropping a lease before its transaction has ended rolls that back, unless its commit is under way.
+/// Dropping a lease before its transaction has ended cancels its statement and rolls back, unless its commit is under way.
 pub(super) struct Lease {
     connections: Arc<Connections>,
     /// `None` only while the lease is dropped.
     place: Option<(Held, OwnedSemaphorePermit)>,
     mark: Mark,
     gone: CancellationToken,
-    /// False from the first statement until the server has confirmed the end of the transaction.
-    is_idle: bool,
-    /// Set if nobody needs the transaction once the lease is dropped. These permits last as long as its statement.
-    query_permits: Option<Vec<OwnedSemaphorePermit>>,
+    phase: Phase,
+    /// Further permits, which last as long as the server works for this lease.
+    permits: Vec<OwnedSemaphorePermit>,
+}
+
+/// ```text
+/// Idle --begin--> Open --commit--> Committing --end--> Idle or Spent
+/// ```
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Phase {
+    Idle,
+    Open,
+    /// Cancelling a commit that waits for a replica would complete it without that replica.
+    Committing,
+    /// The transaction has ended, but the connection is unfit for another.
+    Spent,
 }
 
 impl Lease {
@@ -51,31 +64,36 @@ impl Lease {
             place: Some((held, permit)),
             mark,
             gone,
-            is_idle: true,
-            query_permits: None,
+            phase: Phase::Idle,
+            permits: Vec::new(),
         }
     }
 
     /// Begins a transaction with these `options`, and evaluates `expressions` in it. Rolls back if they fail.
     pub(super) async fn begin(&mut self, options: &str, expressions: &str) -> sqlx::Result<()> {
-        let sql = format!("BEGIN {options}; SELECT {}, {expressions}", self.mark.to_sql());
-        self.is_idle = false;
+        let begin = format!("BEGIN {options}");
+        let select = format!("SELECT pg_backend_pid(), {}, {expressions}", self.mark.to_sql());
+        self.phase = Phase::Open;
         let gone = self.gone.clone();
         let connection = self.connection_mut();
         // sqlx must count the transaction, to make a handler's own `begin` a savepoint. On a spare, it still does.
         let beginning = async {
             if connection.is_in_transaction() {
-                return fetch(connection, sql).await.map(drop);
+                return fetch(connection, format!("{begin}; {select}")).await;
             }
-            PgTransactionManager::begin(connection, Some(AssertSqlSafe(sql).into_sql_str())).await
+            PgTransactionManager::begin(connection, Some(AssertSqlSafe(begin).into_sql_str()))
+                .await?;
+            fetch(connection, select).await
         };
         let result = within(ANSWER_WITHIN, unless(&gone, beginning)).await;
-        self.end_if_failed(result).await
+        let row = self.end_if_failed(result).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
+        self.connections.watchlist.handle_begun(self.mark, row.try_get(0)?);
+        Ok(())
     }
 
-    /// Lets the server cancel a statement that still runs when this lease is dropped. Keeps `permits` until it has.
-    pub(super) fn cancel_when_dropped(&mut self, permits: Vec<OwnedSemaphorePermit>) {
-        self.query_permits = Some(permits);
+    /// Keeps `permits` until the server has ended its work for this lease.
+    pub(super) fn hold(&mut self, permits: Vec<OwnedSemaphorePermit>) {
+        self.permits = permits;
     }
 
     /// Runs statements in the open transaction.
@@ -103,10 +121,9 @@ impl Lease {
 
     /// Runs last statements and commits, in one round trip. Returns the last row. Rolls back if they fail.
     pub(super) async fn commit(&mut self, sql: &str) -> sqlx::Result<Option<PgRow>> {
-        let result = self.fetch(format!("{sql}; COMMIT")).await;
-        let mut rows = self.end_if_failed(result).await?;
-        self.handle_end();
-        Ok(rows.pop())
+        self.phase = Phase::Committing;
+        let result = self.end(&format!("{sql}; COMMIT")).await;
+        self.end_if_failed(result).await
     }
 
     /// Rolls back, and begins another transaction.
@@ -122,13 +139,7 @@ impl Lease {
         match fault {
             Some(SqlFault::Connection | SqlFault::ReadOnly) => self.connections.close_idle(),
             Some(SqlFault::Idle) => {}
-            Some(SqlFault::Conflict) | None => {
-                let connection = self.connection_mut();
-                PgTransactionManager::start_rollback(connection);
-                if within(ANSWER_WITHIN, connection.ping()).await.is_ok() {
-                    self.handle_end();
-                }
-            }
+            Some(SqlFault::Conflict) | None => drop(self.end("ROLLBACK").await),
         }
     }
 
@@ -136,11 +147,11 @@ impl Lease {
     pub(super) async fn run(mut self, sql: &str) -> sqlx::Result<Vec<PgRow>> {
         let mark = self.mark.to_sql();
         let sql = format!("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SELECT {mark}; {sql}");
-        self.is_idle = false;
+        self.phase = Phase::Committing;
         let gone = self.gone.clone();
         let result = unless(&gone, fetch(self.connection_mut(), sql)).await;
         match &result {
-            Ok(_) => self.handle_end(),
+            Ok(_) => self.handle_end(true),
             Err(error) if SqlFault::of(error).is_some_and(SqlFault::is_of_connection) => {
                 self.connections.close_idle();
             }
@@ -150,12 +161,13 @@ impl Lease {
     }
 
     /// Returns why the transaction is [gone](Self::gone). A server that has ended it has said why.
-    pub(super) async fn why_gone(&mut self) -> sqlx::Error {
+    pub(super) async fn why_gone(&mut self) -> HandlerError {
         match within(LAST_WORDS_WITHIN, self.connection_mut().ping()).await {
-            Err(error) if SqlFault::of(&error) == Some(SqlFault::Idle) => error,
-            _ => {
+            Ok(()) => "it paused for over 5 s after a failed statement, or has ended its transaction itself".into(),
+            Err(error) if SqlFault::of(&error) == Some(SqlFault::Idle) => error.into(),
+            Err(_) => {
                 self.connections.close_idle();
-                silent()
+                silent().into()
             }
         }
     }
@@ -173,6 +185,28 @@ impl Lease {
         &mut self.place.as_mut().expect("the lease is not dropped").0.connection
     }
 
+    /// Runs statements that end the transaction, and returns their last row. Resets the connection in the same request,
+    /// because a pooler may then give it to another client.
+    async fn end(&mut self, sql: &str) -> sqlx::Result<Option<PgRow>> {
+        let connections = Arc::clone(&self.connections);
+        let baseline = connections.baseline.get().expect("a node checks its database first");
+        let sql = AssertSqlSafe(format!("{sql}; SELECT 1 AS ended; {}", baseline.reset));
+        let (mut last, mut has_ended) = (None, false);
+        let gone = self.gone.clone();
+        let ending = self.connection_mut().fetch(sqlx::raw_sql(sql)).try_for_each(|row| {
+            has_ended |= row.try_column("ended").is_ok();
+            if !has_ended {
+                last = Some(row);
+            }
+            ready(Ok(()))
+        });
+        match within(ANSWER_WITHIN, unless(&gone, ending)).await {
+            Err(error) if !has_ended => return Err(error),
+            reset => self.handle_end(reset.is_ok() && baseline.is_complete),
+        }
+        Ok(last)
+    }
+
     async fn end_if_failed<T>(&mut self, result: sqlx::Result<T>) -> sqlx::Result<T> {
         // After a timeout, the statement may still run, and the other connections may be sound.
         if let Err(error) = &result
@@ -183,9 +217,10 @@ impl Lease {
         result
     }
 
-    fn handle_end(&mut self) {
+    fn handle_end(&mut self, is_clean: bool) {
         // A handler may have leaked a savepoint, which sqlx would count for good.
-        self.is_idle = PgTransactionManager::get_transaction_depth(self.connection()) <= 1;
+        let has_savepoint = PgTransactionManager::get_transaction_depth(self.connection()) > 1;
+        self.phase = if is_clean && !has_savepoint { Phase::Idle } else { Phase::Spent };
         self.connections.health.handle_answer(clock::now());
     }
 }
@@ -193,23 +228,25 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let Some((mut held, permit)) = self.place.take() else { return };
-        if self.is_idle {
-            self.connections.watchlist.remove(self.mark);
-            return self.connections.keep(held);
+        match self.phase {
+            Phase::Idle => {
+                self.connections.watchlist.remove(self.mark);
+                return self.connections.keep(held);
+            }
+            Phase::Spent => return self.connections.watchlist.remove(self.mark),
+            Phase::Open => self.connections.watchlist.give_up(self.mark),
+            Phase::Committing => {}
         }
         // Closing the socket would not end a statement or a commit that waits. So the place stays taken until then.
         let connections = Arc::clone(&self.connections);
         let (mark, gone) = (self.mark, self.gone.clone());
-        let query_permits = self.query_permits.take();
-        if query_permits.is_some() {
-            connections.watchlist.give_up(mark);
-        }
+        let permits = std::mem::take(&mut self.permits);
         self.connections.spawn(async move {
             // This frees its topics a round trip before the socket's end would.
             PgTransactionManager::start_rollback(&mut held.connection);
             let _ = unless(&gone, held.connection.ping()).await;
             connections.watchlist.remove(mark);
-            drop((held, permit, query_permits));
+            drop((held, permit, permits));
         });
     }
 }

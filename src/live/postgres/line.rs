@@ -1,4 +1,5 @@
-//! [`Line`]: a node's one connection outside the pool. It never waits for handlers, so it can tell what is wrong.
+//! [`Line`]: a node's one connection outside the pool. It waits for no handler of the node, so it can tell what is
+//! wrong. Only in a full pooler does it wait with them.
 //!
 //! Twice a second, it asks whether the database is there, and [surveys](super::survey) the node's transactions. In
 //! between, it runs the relay's reads. One task owns the connection, so a reader that stands still holds nothing up.
@@ -6,7 +7,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicI32, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -21,9 +22,9 @@ use tokio::{
 };
 
 use super::{
-    connections::Connections,
+    connections::{Connections, connect_outside},
     health::READ_ONLY,
-    schema::IS_CURRENT,
+    schema::{REVISION, REVISION_SQL},
     sql::{fetch, is_timeout, timed_out, within},
     survey,
 };
@@ -42,11 +43,15 @@ const RECONNECT_AFTER: Duration = Duration::from_millis(250);
 /// After how long an attempt to connect may be one that hangs.
 const DOUBT_ATTEMPT_AFTER: Duration = Duration::from_secs(1);
 
+/// How often the line asks which database it has. A pooler can move an open connection to another.
+const IDENTIFY_EVERY: Duration = Duration::from_secs(5);
+
 pub(super) struct Line {
     connections: Arc<Connections>,
     reads: mpsc::Sender<Read>,
     queue: Mutex<mpsc::Receiver<Read>>,
-    has_current_schema: AtomicBool,
+    revision: AtomicI32,
+    identity: parking_lot::Mutex<Option<String>>,
 }
 
 struct Read {
@@ -71,7 +76,13 @@ struct Open {
 impl Line {
     pub(super) fn new(connections: Arc<Connections>) -> Self {
         let (reads, queue) = mpsc::channel(1);
-        Self { connections, reads, queue: queue.into(), has_current_schema: true.into() }
+        Self {
+            connections,
+            reads,
+            queue: queue.into(),
+            revision: REVISION.into(),
+            identity: None.into(),
+        }
     }
 
     /// Keeps the line open, and serves it. Never ends.
@@ -111,12 +122,26 @@ impl Line {
         })
     }
 
-    pub(super) fn set_schema(&self, is_current: bool) {
-        self.has_current_schema.store(is_current, Relaxed);
+    /// Learns which database a connection leads to. A server shares its identifier with its replicas, but not with a
+    /// server that has loaded its dump.
+    pub(super) async fn identify(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
+        let sql = "SELECT current_database() || '@' || system_identifier FROM pg_control_system()";
+        let row = within(ANSWER_WITHIN, fetch(connection, sql.to_owned())).await?.pop();
+        *self.identity.lock() = Some(row.ok_or(sqlx::Error::RowNotFound)?.try_get(0)?);
+        Ok(())
     }
 
-    pub(super) fn has_current_schema(&self) -> bool {
-        self.has_current_schema.load(Relaxed)
+    pub(super) fn set_revision(&self, revision: i32) {
+        self.revision.store(revision, Relaxed);
+    }
+
+    /// Returns the revision of the schema.
+    pub(super) fn revision(&self) -> i32 {
+        self.revision.load(Relaxed)
+    }
+
+    pub(super) fn identity(&self) -> Option<String> {
+        self.identity.lock().clone()
     }
 
     /// Serves a connection until it fails, or the pool would renew it. The one before it may have `failed_at` some time.
@@ -128,6 +153,7 @@ impl Line {
         queue: &mut mpsc::Receiver<Read>,
     ) -> sqlx::Result<()> {
         let mut check_at = clock::now();
+        let mut identify_at = check_at;
         while !self.is_outdated(open) {
             let connection = &mut open.connection;
             tokio::select! {
@@ -136,6 +162,10 @@ impl Line {
                     within(ANSWER_WITHIN, self.check(connection)).await?;
                     let surveying = survey::run(connection, &self.connections, failed_at);
                     broken_by(&within(ANSWER_WITHIN, surveying).await)?;
+                    if check_at >= identify_at && self.identity().is_some() {
+                        broken_by(&self.identify(connection).await)?;
+                        identify_at = check_at + IDENTIFY_EVERY;
+                    }
                     check_at = clock::now() + CHECK_EVERY;
                 }
                 Some(read) = queue.recv() => read.run(connection, generation).await?,
@@ -154,10 +184,10 @@ impl Line {
     /// Fails wherever a call could not begin, such as on a standby.
     async fn check(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
         let setting = "current_setting('transaction_read_only')::bool";
-        let sql = format!("SELECT {IS_CURRENT}, {setting}, exosphere._begin('2s')");
+        let sql = format!("SELECT {REVISION_SQL}, {setting}, exosphere._begin('2s')");
         let began = clock::now();
         let row = fetch(connection, sql).await?.pop().ok_or(sqlx::Error::RowNotFound)?;
-        self.set_schema(row.try_get(0)?);
+        self.set_revision(row.try_get(0)?);
         let is_read_only = row.try_get(1)?;
         self.connections.health.set_read_only(is_read_only);
         if is_read_only {
@@ -185,7 +215,11 @@ impl Line {
             };
             match attempted {
                 Ok(open) => return open,
-                Err(error) => self.connections.health.handle_error(&error),
+                // Only the probe can tell whether it was the login that took too long.
+                Err(error) if is_timeout(&error) || matches!(error, sqlx::Error::PoolTimedOut) => {
+                    self.connections.health.handle_error(&error);
+                }
+                Err(error) => self.connections.health.handle_failed_login(&error),
             }
             sleep(RECONNECT_AFTER).await;
         }
@@ -194,9 +228,7 @@ impl Line {
     async fn attempt(&self) -> sqlx::Result<Open> {
         let pool = &self.connections.pool;
         let options = pool.connect_options();
-        // A copy of the pool has the application's `after_connect`, and is never full.
-        let copy = pool.options().clone().min_connections(0).max_connections(1);
-        let mut connection = copy.connect_lazy_with((*options).clone()).acquire().await?.detach();
+        let mut connection = connect_outside(pool, (*options).clone()).await?;
         within(ANSWER_WITHIN, self.check(&mut connection)).await?;
         Ok(Open { connection, options, opened_at: clock::now() })
     }
@@ -205,8 +237,11 @@ impl Line {
     async fn until_probe_connects(&self) {
         loop {
             match within(ANSWER_WITHIN, self.connections.pool.connect_options().connect()).await {
-                Ok(probe) => return drop(within(RECONNECT_AFTER, probe.close()).await),
-                Err(error) => self.connections.health.handle_error(&error),
+                Ok(probe) => {
+                    self.connections.health.handle_login(clock::now());
+                    return drop(within(RECONNECT_AFTER, probe.close()).await);
+                }
+                Err(error) => self.connections.health.handle_failed_login(&error),
             }
             sleep(RECONNECT_AFTER).await;
         }

@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         } else {
             (self.read_all().await?, 0)
         };
-        let may_have_missed = (was_away || vanished > 0) && self.line.has_current_schema();
+        let may_have_missed = (was_away || vanished > 0) && self.line.revision() >= 2;
         let deleted = if may_have_missed { self.read_deleted().await? } else { Vec::new() };
         if self.unscanned == 0 {
             self.saw_all_at = Some(began);

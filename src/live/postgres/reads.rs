@@ -79,7 +79,7 @@ impl Database {
         let permits = vec![permit, self.acquire_read_permit().await];
         let mut lease = self.begin_snapshot().await?;
         drop(counting);
-        lease.cancel_when_dropped(permits);
+        lease.hold(permits);
         let reason = CallReason::Call(session, data);
         self.read(lease, session.path(), Purpose::Query, handler, reason).await
     }
@@ -107,7 +107,7 @@ impl Database {
         let (tx, loan) = Tx::lend(transaction, topic, purpose);
         let result = gone.run_until_cancelled(function.call_with(reason, vec![Box::new(tx)])).await;
         let mut lease = loan.end()?.lease;
-        let Some(result) = result else { return Err(lease.why_gone().await.into()) };
+        let Some(result) = result else { return Err(lease.why_gone().await) };
         match result.as_ref().map_err(|error| error.origin) {
             Err(ErrorOrigin::Database(SqlFault::ReadOnly)) => {
                 lease.roll_back(None).await;

@@ -42,7 +42,7 @@ const MISTAKES: [(&str, &str); 3] = [
 ];
 
 /// Statements that fail outside a transaction.
-const CHECK_TRANSACTION: &str = "SAVEPOINT exosphere; RELEASE exosphere";
+pub(super) const CHECK_TRANSACTION: &str = "SAVEPOINT exosphere; RELEASE exosphere";
 
 pub(super) struct CallRecord {
     /// An SQL literal.
@@ -66,9 +66,9 @@ impl CallRecord {
 
     /// Returns the SQL expressions that wait for any other run of the call, and lock `topics`. They fail with
     /// [`IS_REPEAT`] if the call has an outcome.
-    pub(super) fn begin_sql(&self, topics: &Topics, wait: Duration, is_current: bool) -> String {
+    pub(super) fn begin_sql(&self, topics: &Topics, wait: Duration, has_begin_run: bool) -> String {
         let id = &self.id;
-        if is_current && topics.len() <= 1 {
+        if has_begin_run && topics.len() <= 1 {
             let topic = topics.first().map_or_else(|| "NULL".to_owned(), |topic| quote(topic));
             return format!("exosphere._begin_run({id}, {topic}, '{}')", wait.as_millis());
         }
@@ -99,13 +99,8 @@ impl CallRecord {
             let restore = roles.restore();
             lease.commit(&format!("{CHECK_TRANSACTION}; {restore}; SELECT {end} AS answer")).await
         };
-        match committing.await {
-            Ok(row) => read_answer(&row.ok_or(sqlx::Error::RowNotFound)?),
-            Err(error) => match MISTAKES.iter().find(|(code, _)| has_code(&error, code)) {
-                Some(&(_, mistake)) => Err(mistake.into()),
-                None => Err(error.into()),
-            },
-        }
+        let row = committing.await.map_err(explain_mistake)?;
+        read_answer(&row.ok_or(sqlx::Error::RowNotFound)?)
     }
 
     /// Undoes the handler's writes, and stores its error if that is a lasting refusal. Returns the first outcome.
@@ -149,6 +144,14 @@ impl CallRecord {
         let Some(refusal) = row.try_get("refusal")? else { return read_answer(row) };
         let StoredRefusal { error, message, data } = serde_json::from_str(refusal)?;
         Err(Refusal::new(message).with_code(error).with_data(data).into())
+    }
+}
+
+/// Converts the error of a statement that has followed the handler.
+pub(super) fn explain_mistake(error: sqlx::Error) -> HandlerError {
+    match MISTAKES.iter().find(|(code, _)| has_code(&error, code)) {
+        Some(&(_, mistake)) => mistake.into(),
+        None => error.into(),
     }
 }
 

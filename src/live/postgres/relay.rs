@@ -29,6 +29,9 @@ use crate::{
     proto::{Core, Recipients, StartAt, wire::channels::USERS},
 };
 
+/// How the kind of a row begins whose event has a key of the application. That key follows.
+pub(super) const ONCE: &str = "once ";
+
 const BELL: &str = "@postgres";
 
 /// The least time between two reads, and between two rings of one node. Under load, each then serves many calls.
@@ -199,7 +202,8 @@ impl Relay {
             "user" => self.cluster.user(&row.target).topic().clone(),
             _ => self.cluster.topic(&row.target)?,
         };
-        Ok(topic.publish_once(&row.key.to_string(), row.message.clone()).await?.id())
+        let key = row.kind.strip_prefix(ONCE).map_or_else(|| row.key.to_string(), str::to_owned);
+        Ok(topic.publish_once(&key, row.message.clone()).await?.id())
     }
 
     /// Gives all readers a gap if another relay has deleted the row of a `message` that this node has never got. Which

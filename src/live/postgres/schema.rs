@@ -6,8 +6,10 @@ use sqlx::{Executor as _, PgConnection, PgPool, Row as _, postgres::PgRow};
 
 use super::{
     Database,
+    baseline::Baseline,
     sql::{self, has_code, quote, within},
 };
+use crate::{api::handler::SqlFault, base::logging::warn};
 
 /// The SQL that creates the schema `exosphere`, or updates an older one, for your own migrations. Its head says which
 /// rights a role needs.
@@ -17,8 +19,12 @@ pub const SCHEMA: &str = include_str!("schema.sql");
 
 const VERSION: i32 = 1;
 
-/// The SQL condition that the schema has this library's revision. Nodes need only the first one.
-pub(super) const IS_CURRENT: &str = "to_regproc('exosphere._revision_2') IS NOT NULL";
+/// The revision of [`SCHEMA`]. Nodes need only the first one.
+pub(super) const REVISION: i32 = 3;
+
+/// The SQL expression for the revision that the database has.
+pub(super) const REVISION_SQL: &str =
+    "1 + num_nonnulls(to_regproc('exosphere._revision_2'), to_regproc('exosphere._revision_3'))";
 
 /// The SQLSTATE of a role that lacks a right.
 pub(super) const NOT_PERMITTED: &str = "42501";
@@ -41,7 +47,7 @@ pub async fn install(pool: &PgPool) -> Result<(), SchemaError> {
         let lock = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_advisory_xact_lock(hashtext('exosphere'))";
         let mut transaction = pool.begin_with(lock).await?;
         let is_update = has_schema(&mut transaction).await?;
-        if !is_update || !is_current(&mut transaction).await? {
+        if !is_update || read_revision(&mut transaction).await? < REVISION {
             match transaction.execute(sqlx::raw_sql(SCHEMA)).await {
                 Err(error) if is_update && has_code(&error, NOT_PERMITTED) => return Ok(()),
                 result => result?,
@@ -53,14 +59,21 @@ pub async fn install(pool: &PgPool) -> Result<(), SchemaError> {
 }
 
 impl Database {
-    /// Checks that the database has the schema, and that no other cluster uses it.
+    /// Checks that the database has the schema, and that no other cluster uses it. Learns what the node must know of it.
     pub(crate) async fn check(&self, cluster: &str) -> Result<(), SchemaError> {
         let checking = async {
             let mut connection = self.connections.pool.acquire().await?;
             if !has_schema(&mut connection).await? {
                 return Err(Problem::Missing);
             }
-            self.line.set_schema(is_current(&mut connection).await?);
+            self.line.set_revision(read_revision(&mut connection).await?);
+            if let Err(error) = self.line.identify(&mut connection).await {
+                // A server may hide its identifier. This node then refuses no peer.
+                if SqlFault::of(&error).is_some() {
+                    return Err(error.into());
+                }
+                warn!(%error, "cannot tell whether all nodes use one database: let this role execute `pg_control_system`");
+            }
             let role =
                 fetch(&mut connection, "SELECT current_setting('role')".to_owned()).await?.pop();
             self.roles.set_own(role.ok_or(sqlx::Error::RowNotFound)?.try_get(0)?);
@@ -75,7 +88,16 @@ impl Database {
                 None => Ok(()),
             }
         };
-        checking.await.map_err(SchemaError::of)
+        checking.await.map_err(SchemaError::of)?;
+        let baseline = within(ANSWER_WITHIN, Baseline::of(&self.connections.pool)).await;
+        let baseline = baseline.map_err(|error| SchemaError::of(error.into()))?;
+        if !self.connections.baseline.get_or_init(|| baseline).is_complete {
+            warn!(
+                "each transaction takes a new connection, which is slow: let the pool's `after_connect` only change \
+                 settings that its SQL names"
+            );
+        }
+        Ok(())
     }
 }
 
@@ -92,8 +114,9 @@ async fn has_schema(connection: &mut PgConnection) -> Result<bool, Problem> {
     }
 }
 
-async fn is_current(connection: &mut PgConnection) -> sqlx::Result<bool> {
-    Ok(!fetch(connection, format!("SELECT 1 WHERE {IS_CURRENT}")).await?.is_empty())
+async fn read_revision(connection: &mut PgConnection) -> sqlx::Result<i32> {
+    let row = fetch(connection, format!("SELECT {REVISION_SQL}")).await?.pop();
+    row.ok_or(sqlx::Error::RowNotFound)?.try_get(0)
 }
 
 async fn fetch(connection: &mut PgConnection, sql: String) -> sqlx::Result<Vec<PgRow>> {

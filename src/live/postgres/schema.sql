@@ -35,7 +35,7 @@ CREATE TABLE IF NOT EXISTS exosphere.outbox (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     -- Ids repeat after a restore, so nodes recognize a row by this.
     key uuid NOT NULL DEFAULT gen_random_uuid(),
-    -- 'topic' or 'user' for a message, or 'recheck'.
+    -- 'topic' or 'user' for a message, 'once KEY' for a topic's message with a key, or 'recheck'.
     kind text NOT NULL,
     -- The name of the topic or of the user.
     target text NOT NULL,
@@ -84,18 +84,28 @@ DO $$ BEGIN
 END $$;
 
 
--- Who may emit. `pg_read_all_data` has USAGE on every schema, so that alone proves nothing of a role that may read.
+-- Who may emit. Readers have USAGE too, by `pg_read_all_data` or by default privileges. So that alone proves nothing of
+-- a role that may read one of our tables, or that gets it on every schema.
 
 CREATE OR REPLACE FUNCTION exosphere._check_role() RETURNS boolean
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    IF has_table_privilege('exosphere.outbox'::regclass, 'INSERT')
-        OR has_schema_privilege('exosphere', 'USAGE') AND NOT has_table_privilege('exosphere.outbox'::regclass, 'SELECT')
+    IF has_table_privilege('exosphere.outbox'::regclass, 'INSERT') THEN
+        RETURN true;
+    END IF;
+    IF has_schema_privilege('exosphere', 'USAGE')
+        AND NOT EXISTS (
+            SELECT FROM unnest('{settings, outbox, states, calls, further_versions, deleted}'::text[]) AS own (name)
+            WHERE has_any_column_privilege('exosphere.' || own.name, 'SELECT'))
+        AND NOT EXISTS (
+            SELECT FROM pg_default_acl, aclexplode(defaclacl) AS granted
+            WHERE defaclobjtype = 'n' AND (granted.grantee = 0 OR pg_has_role(granted.grantee, 'USAGE')))
     THEN
         RETURN true;
     END IF;
+    -- A grant of `_as_owner` proves nothing, because the end of this file gives that to each role with USAGE.
     PERFORM FROM pg_proc, aclexplode(proacl) AS granted
-    WHERE oid = 'exosphere._as_owner'::regproc AND granted.grantee <> 0 AND pg_has_role(granted.grantee, 'USAGE');
+    WHERE oid = 'exosphere.emit'::regproc AND granted.grantee <> 0 AND pg_has_role(granted.grantee, 'USAGE');
     IF NOT FOUND THEN
         RAISE insufficient_privilege USING
             MESSAGE = format('exosphere: permission denied, because the role %I may only read', current_user),
@@ -396,7 +406,7 @@ BEGIN
 END $$;
 
 
--- What revision 2 has added belongs to the owner of the rest, and each role keeps what it could do.
+-- What revision 2 has added belongs to the owner of the rest. Roles get the rights on it that they have on the rest.
 DO $$
 DECLARE
     added_tables text[] := '{exosphere.further_versions, exosphere.deleted}';
@@ -424,4 +434,13 @@ BEGIN
     LOOP
         EXECUTE command;
     END LOOP;
+END $$;
+
+-- Revision 3 has only changed `_check_role`.
+DO $$ BEGIN
+    IF to_regproc('exosphere._revision_3') IS NULL THEN
+        CREATE FUNCTION exosphere._revision_3() RETURNS void LANGUAGE sql AS '';
+        EXECUTE format('ALTER FUNCTION exosphere._revision_3 OWNER TO %s',
+            (SELECT relowner::regrole FROM pg_class WHERE oid = 'exosphere.states'::regclass));
+    END IF;
 END $$;

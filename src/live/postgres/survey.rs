@@ -7,7 +7,7 @@ use sqlx::{PgConnection, Row as _, postgres::PgRow};
 use super::{
     connections::Connections,
     health::Trouble,
-    sql::{array, fetch},
+    sql::{self, array},
     watchlist::{MARK_CLASS, Mark},
 };
 use crate::base::clock;
@@ -21,13 +21,19 @@ pub(super) async fn run(
     let Connections { watchlist, health, .. } = connections;
     let overdue = watchlist.overdue(clock::now());
     if !overdue.is_empty() {
-        let columns = "objid::bigint, state, wait_event_type, wait_event";
-        let rows = fetch(line, select_marked(columns, &is_among(&overdue))).await?;
+        let columns = "objid::bigint, pid, state, wait_event_type, wait_event";
+        // The timeout for a pause has ended with the transaction's first error, so this applies it.
+        let failed = "SELECT NULL, pid, state, NULL, NULL FROM pg_stat_activity \
+             WHERE state = 'idle in transaction (aborted)' AND state_change > now() - interval '5s'";
+        let marked = select_marked(columns, &is_among(&overdue));
+        let rows = fetch(line, format!("{marked} UNION ALL {failed}")).await?;
         let now = clock::now();
         for mark in overdue {
-            let has_mark =
-                |row: &&PgRow| row.try_get(0).is_ok_and(|id: i64| id == i64::from(mark.0));
-            let row = rows.iter().find(has_mark);
+            let process = watchlist.process(mark);
+            let row = rows.iter().find(|row| match row.try_get::<i64, _>(0) {
+                Ok(id) => id == i64::from(mark.0),
+                Err(_) => row.try_get(1).is_ok_and(|pid| Some(pid) == process),
+            });
             watchlist.handle_search(mark, row.is_some(), now);
             if let Some(trouble) = row.and_then(trouble_of) {
                 health.handle_trouble(trouble, None, now);
@@ -49,11 +55,16 @@ pub(super) async fn run(
     if health.has(Trouble::Topic, clock::now()) {
         let is_stuck = "state = 'active' AND wait_event_type = 'Client' \
             AND query_start < now() - interval '7s' \
-            AND pid IN (SELECT pid FROM pg_locks WHERE relation = 'exosphere.states'::regclass \
-                AND mode <> 'AccessShareLock')";
+            AND pid IN (SELECT pid FROM pg_locks JOIN pg_class ON pg_class.oid = relation \
+                WHERE relname = 'states' AND relnamespace = 'exosphere'::regnamespace AND mode <> 'AccessShareLock')";
         terminate(line, is_stuck).await?;
     }
     Ok(())
+}
+
+/// Runs a statement as the role that has logged in. Another role may neither see nor signal that one's processes.
+async fn fetch(line: &mut PgConnection, statement: String) -> sqlx::Result<Vec<PgRow>> {
+    sql::fetch(line, format!("SET LOCAL role = none; {statement}")).await
 }
 
 fn trouble_of(row: &PgRow) -> Option<Trouble> {

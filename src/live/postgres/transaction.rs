@@ -1,17 +1,20 @@
 //! [`Transaction`]: what a function's [`Tx`](super::Tx) does in the database, and what that leaves for the node to do.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, mem::take, sync::Arc, time::Duration};
 
 use sqlx::Row as _;
 
 use super::{
     lease::{Lease, STASHED},
+    record::CHECK_TRANSACTION,
+    relay::ONCE,
     roles::Roles,
     schema::NOT_PERMITTED,
     sql::{has_code, quote},
 };
 use crate::{
     api::handler::SqlFault,
+    hub::CurrentCall,
     id::{Principal, TopicName},
     live::Result,
     message::Message,
@@ -35,6 +38,8 @@ pub(super) struct Transaction {
     /// True if this run has failed for a reason that the next one avoids.
     pub(super) must_run_again: bool,
     pub(super) after_commit: AfterCommit,
+    /// The events that the handler has emitted without its `Tx`, each as the kind, target and message of a row.
+    joined: Vec<[String; 3]>,
 }
 
 /// What the node does between a call's commit and its answer.
@@ -53,7 +58,15 @@ impl Transaction {
         topics: Topics,
     ) -> Self {
         let after_commit = AfterCommit::default();
-        Self { lease, roles, handler, topics, must_run_again: false, after_commit }
+        Self {
+            lease,
+            roles,
+            handler,
+            topics,
+            must_run_again: false,
+            after_commit,
+            joined: Vec::new(),
+        }
     }
 
     pub(super) async fn lock(&mut self, topics: Topics) -> Result {
@@ -70,12 +83,14 @@ impl Transaction {
     }
 
     pub(super) async fn emit(&mut self, topic: &TopicName, message: &str) -> Result {
+        self.catch_up().await?;
         Ok(self.call("exosphere._enqueue('topic', $1, $2)", topic, message).await?)
     }
 
     /// Raises the version of a state. `field` is the JSON that follows that version in the message.
     pub(super) async fn change(&mut self, topic: TopicName, field: &str) -> Result {
         const CHANGE: &str = "exosphere._change($1, $2)";
+        self.catch_up().await?;
         if !self.topics.insert(topic.clone()) {
             return Ok(self.call(CHANGE, &topic, field).await?);
         }
@@ -84,10 +99,56 @@ impl Transaction {
         Ok(result?)
     }
 
-    pub(super) async fn recheck(&mut self, user: Principal) -> Result {
+    pub(super) async fn recheck(&mut self, user: Principal) -> sqlx::Result<()> {
         self.call("exosphere.recheck($2)", "", user.as_str()).await?;
         self.after_commit.rechecked_users.push(user);
         Ok(())
+    }
+
+    /// Writes all that the handler has done without its `Tx`, once it has returned.
+    pub(super) async fn finish(&mut self) -> sqlx::Result<()> {
+        self.take_joined_events();
+        let users =
+            CurrentCall::with_joined(|joined| take(&mut joined.rechecks)).unwrap_or_default();
+        if !self.joined.is_empty() || !users.is_empty() {
+            self.write_joined_events().await?;
+        }
+        for user in users {
+            self.recheck(user).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the events that the handler has emitted without its `Tx` so far, so that they precede the next one.
+    async fn catch_up(&mut self) -> sqlx::Result<()> {
+        if self.take_joined_events() > 0 { self.write_joined_events().await } else { Ok(()) }
+    }
+
+    /// Returns how many are new.
+    fn take_joined_events(&mut self) -> usize {
+        let events =
+            CurrentCall::with_joined(|joined| take(&mut joined.events)).unwrap_or_default();
+        let count = events.len();
+        for event in events {
+            let kind = event.key.map_or_else(|| "topic".to_owned(), |key| format!("{ONCE}{key}"));
+            self.joined.push([kind, event.topic.as_str().to_owned(), event.text]);
+        }
+        count
+    }
+
+    /// The server counts the written ones, because a rollback to a savepoint may have undone some from before it.
+    async fn write_joined_events(&mut self) -> sqlx::Result<()> {
+        const WRITTEN: &str = "SELECT concat(0, current_setting('exosphere.joined', true))::int";
+        const WRITE: &str = "set_config('exosphere.joined', $1, true), \
+            (SELECT count(exosphere._enqueue(e ->> 0, e ->> 1, e ->> 2)) FROM json_array_elements($2::json) AS e)";
+        let row = self.lease.fetch(format!("{CHECK_TRANSACTION}; {WRITTEN}")).await?.pop();
+        let written: i32 = row.ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
+        let rest = Vec::from_iter(self.joined.iter().skip(written.unsigned_abs() as usize));
+        if rest.is_empty() {
+            return Ok(());
+        }
+        let rows = serde_json::to_string(&rest).expect("texts can be written as JSON");
+        self.call(WRITE, &self.joined.len().to_string(), &rows).await
     }
 
     /// Evaluates `expressions` in the node's role, with `topic` as `$1` and `data` as `$2`.

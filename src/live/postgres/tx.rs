@@ -33,9 +33,14 @@ use crate::{
 /// After a deadlock, a wait of 2 s for a lock, or a lost connection, the handler [runs again](crate::Retry). So it does
 /// if it finds [another topic](Self::lock) locked. If it pauses for 5 s between two statements, its call fails.
 ///
-/// A handler can use `SET LOCAL`, also for its `ROLE`. A plain `SET` would reach the next call, because the pool's
-/// `before_acquire` and `after_release` do not run between calls. The transaction has begun, so choose its isolation
-/// level on the pool: `PgConnectOptions::options([("default_transaction_isolation", "serializable")])`.
+/// What the handler emits to a [`Topic`](crate::Topic) or a [`User`](crate::User) commits with it too, and so does
+/// [`User::recheck`](crate::User::recheck). A savepoint undoes only what was emitted through `Tx`. What cannot join the
+/// transaction, such as a write to a map, fails. Spawned tasks and a topic's ephemeral events are no part of it.
+///
+/// A handler can use `SET`, also for its `ROLE`. Afterwards, the node resets the connection to what the pool's
+/// `after_connect` left. Only prepared statements and the cached values of sequences stay. The pool's `before_acquire`
+/// and `after_release` do not run between calls. The transaction has begun, so choose its isolation level on the pool:
+/// `PgConnectOptions::options([("default_transaction_isolation", "serializable")])`.
 ///
 /// An event follows those of its topic that had committed before it was emitted, except when the relay moves to another
 /// node. It may reach the caller after the answer. An [ephemeral](Event::ephemeral) one is sent right after the commit.
@@ -187,7 +192,7 @@ impl Tx {
 
     /// [Rechecks](crate::User::recheck) a user after the commit, and before the call's answer and events are sent.
     pub async fn recheck(&mut self, user: impl AsRef<str>) -> Result {
-        self.writable()?.recheck(Principal::new(user.as_ref())?).await
+        Ok(self.writable()?.recheck(Principal::new(user.as_ref())?).await?)
     }
 
     /// Returns the result of a load: its state, with the version of the snapshot from which it was read.

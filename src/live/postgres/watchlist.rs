@@ -1,7 +1,8 @@
 //! [`Watchlist`]: tells a slow transaction from one whose connection has died in silence.
 //!
 //! No deadline can: a statement may take long. So each transaction *marks* itself with an advisory lock, and the line
-//! looks for the marks of those that are overdue. A transaction whose mark stays missing is *gone*.
+//! looks for the marks of those that are overdue. A transaction whose mark stays missing is *gone*. A failed
+//! statement frees the mark too, so the line then looks for the transaction's server process.
 
 use std::{
     collections::HashMap,
@@ -41,6 +42,8 @@ struct State {
 struct Watched {
     since: Instant,
     missing_since: Option<Instant>,
+    /// The pid of its server process, once it has begun.
+    process: Option<i32>,
     gone: CancellationToken,
     /// True if its statement should be cancelled.
     is_given_up: bool,
@@ -57,14 +60,27 @@ impl Watchlist {
         state.last_mark = state.last_mark.wrapping_add(1);
         let mark = Mark(state.last_mark);
         let gone = CancellationToken::new();
-        let watched =
-            Watched { since: now, missing_since: None, gone: gone.clone(), is_given_up: false };
+        let watched = Watched {
+            since: now,
+            missing_since: None,
+            process: None,
+            gone: gone.clone(),
+            is_given_up: false,
+        };
         state.watched.insert(mark, watched);
         (mark, gone)
     }
 
     pub(super) fn remove(&self, mark: Mark) {
         self.0.lock().watched.remove(&mark);
+    }
+
+    /// Handles a transaction that has begun, and so has set its mark.
+    pub(super) fn handle_begun(&self, mark: Mark, process: i32) {
+        if let Some(watched) = self.0.lock().watched.get_mut(&mark) {
+            watched.process = Some(process);
+            watched.missing_since = None;
+        }
     }
 
     pub(super) fn give_up(&self, mark: Mark) {
@@ -86,6 +102,10 @@ impl Watchlist {
 
     pub(super) fn overdue(&self, now: Instant) -> Vec<Mark> {
         self.select(|watched| now >= watched.since + OVERDUE_AFTER)
+    }
+
+    pub(super) fn process(&self, mark: Mark) -> Option<i32> {
+        self.0.lock().watched.get(&mark)?.process
     }
 
     pub(super) fn given_up(&self) -> Vec<Mark> {

@@ -32,7 +32,11 @@ impl Encoded {
     /// Encodes the frame that opens a link.
     pub fn hello(hello: &Hello) -> Self {
         let head = Head::new(kind::HELLO).array(hello);
-        if hello.revision == 0 { head.end() } else { head.array(&(hello.revision,)).end() }
+        match (hello.revision, &hello.database) {
+            (0, None) => head.end(),
+            (revision, None) => head.array(&(revision,)).end(),
+            (revision, Some(database)) => head.array(&(revision,)).array(&(database,)).end(),
+        }
     }
 
     /// Encodes the frame that reports what this node has stored.

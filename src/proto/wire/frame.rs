@@ -162,7 +162,8 @@ impl Frame {
             kind::HELLO => {
                 let hello = header.read()?;
                 let (revision,) = header.read_optional().unwrap_or_default();
-                Self::Hello(Hello { revision, ..hello })
+                let (database,) = header.read_optional().unwrap_or_default();
+                Self::Hello(Hello { revision, database, ..hello })
             }
             kind::HAVE => Self::Have(header.read::<(Position,)>()?.0),
             kind::REPORT => Self::Report(header.read()?),

@@ -79,6 +79,9 @@ pub struct Hello {
     /// Which additions to the protocol the sender knows. The frame has it in an array of its own.
     #[serde(skip)]
     pub revision: u16,
+    /// The database of the sender's application, if it names one. The frame has it in a third array.
+    #[serde(skip)]
+    pub database: Option<String>,
 }
 
 impl Hello {
@@ -96,7 +99,16 @@ impl Hello {
     ) -> Self {
         let cluster = cluster.to_owned();
         let revision = Self::REVISION;
-        Self { protocol: ProtocolRange::OURS, cluster, node, addr, have, proof, revision }
+        Self {
+            protocol: ProtocolRange::OURS,
+            cluster,
+            node,
+            addr,
+            have,
+            proof,
+            revision,
+            database: None,
+        }
     }
 
     /// Returns the same hello with these protocol versions.
@@ -124,6 +136,10 @@ impl Hello {
         if theirs.is_outdated() {
             return Err(Refusal::Outdated);
         }
+        if self.database.is_some() && theirs.database.is_some() && self.database != theirs.database
+        {
+            return Err(Refusal::Database);
+        }
         self.protocol.agree(theirs.protocol)
     }
 
@@ -143,6 +159,9 @@ pub enum Refusal {
         /// The peer's cluster.
         theirs: String,
     },
+    /// The peer's application uses another database. Trying again does not help.
+    #[error("{}", Self::OTHER_DATABASE)]
+    Database,
     /// The peer does not prove its identity.
     #[error("the peer claims to be node {claimed}, but does not prove it")]
     Identity {
@@ -173,6 +192,10 @@ impl Refusal {
     pub(crate) const OUTDATED: &str = "a node of the cluster is older than exosphere 0.2.2: upgrade all \
         nodes to 0.2.2 first, or stop them all and start this version on their stores";
 
+    /// Says why a peer with another database is refused, and what to do.
+    pub(crate) const OTHER_DATABASE: &str = "a node with this cluster name uses another database: give each \
+        program its own cluster name, or all nodes one database";
+
     /// Returns the code with which the connection must be closed.
     pub fn code(&self) -> u32 {
         match self {
@@ -180,6 +203,7 @@ impl Refusal {
             Self::Cluster { .. } => 0x21,
             Self::Identity { .. } => 0x22,
             Self::Oneself => 0x23,
+            Self::Database => 0x28,
         }
     }
 }
@@ -277,6 +301,12 @@ mod tests {
             assert_eq!(mine.meet(&older, proven), Err(Refusal::Outdated));
         }
         assert_eq!(mine.meet(&Hello { revision: 3, ..hello("chat", other) }, proven), Ok(1));
+        let using =
+            |database: &str, node| Hello { database: Some(database.into()), ..hello("chat", node) };
+        assert_eq!(using("a", me).meet(&using("b", other), proven), Err(Refusal::Database));
+        assert_eq!(using("a", me).meet(&using("a", other), proven), Ok(1));
+        assert_eq!(using("a", me).meet(&hello("chat", other), proven), Ok(1));
+        assert_eq!(mine.meet(&using("b", other), proven), Ok(1));
         let mut newer = hello("chat", other);
         newer.protocol = ProtocolRange::new(2, 9);
         assert!(matches!(mine.meet(&newer, proven), Err(Refusal::Version { .. })));

@@ -112,6 +112,10 @@ async fn a_recheck_applies_before_its_call_is_answered() {
         let is_muted = muted.fetch_optional(&pool).await?.is_some();
         Ok(if is_muted { Allow::read() } else { Allow::write() })
     }
+    async fn ban(mut tx: Tx, caller: Caller, Data(user): Data<String>) -> Result<i64> {
+        caller.cluster().user(&user).recheck().await?;
+        insert(&mut tx, &user).await
+    }
     async fn mute(mut tx: Tx, Data(user): Data<String>) -> Result<i64> {
         tx.recheck(&user).await?;
         // Without its row, no relay can do the work in time by chance.
@@ -119,20 +123,26 @@ async fn a_recheck_applies_before_its_call_is_answered() {
         insert(&mut tx, &user).await
     }
     let site = Site::new().await;
-    let tower = site.start(Channel::new(member).on("add", add).on("mute", mute)).await;
-    let (ana, bob) = (connect(&tower, "ana").await, connect(&tower, "bob").await);
-    let bobs_list = bob.subscribe("/list/1").await.unwrap();
-    bobs_list.call::<()>("add", "tea").await.unwrap();
+    let tower =
+        site.start(Channel::new(member).on("add", add).on("mute", mute).on("ban", ban)).await;
+    let ana = connect(&tower, "ana").await;
+    let anas_list = ana.subscribe("/list/1").await.unwrap();
 
-    ana.subscribe("/list/1").await.unwrap().call::<()>("mute", "bob").await.unwrap();
+    for (handler, user) in [("mute", "bob"), ("ban", "eve")] {
+        let client = connect(&tower, user).await;
+        let list = client.subscribe("/list/1").await.unwrap();
+        list.call::<()>("add", "tea").await.unwrap();
 
-    assert_eq!(bobs_list.call::<()>("add", "milk").await.unwrap_err().code(), Some("forbidden"));
+        anas_list.call::<()>(handler, user).await.unwrap();
+
+        assert_eq!(list.call::<()>("add", "milk").await.unwrap_err().code(), Some("forbidden"));
+    }
 }
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
-async fn transient_errors_are_retried_and_an_early_emit_is_reported() {
-    async fn flaky(mut tx: Tx, list: Topic) -> Result<i64> {
+async fn transient_errors_are_retried() {
+    async fn flaky(mut tx: Tx) -> Result<i64> {
         let run = insert(&mut tx, "tea").await?;
         let sql = match run {
             1 => "DO $$ BEGIN RAISE deadlock_detected; END $$",
@@ -143,7 +153,6 @@ async fn transient_errors_are_retried_and_an_early_emit_is_reported() {
             Err(error) if run == 3 => return Err(error.to_string().into()),
             result => result?,
         };
-        list.emit(ADDED, "early".to_owned()).await?;
         Ok(run)
     }
     let site = Site::new().await;
@@ -152,7 +161,6 @@ async fn transient_errors_are_retried_and_an_early_emit_is_reported() {
     assert_eq!(post(tower.http, "/list/1?user=ana", br#"["add"]"#).await.body, "4");
 
     assert_eq!(site.items().await, ["tea"]);
-    assert!(tower.node.report().warnings.iter().any(|warning| warning.kind == "before_commit"));
 }
 
 #[tokio::test]
@@ -232,7 +240,7 @@ async fn a_call_takes_four_round_trips_ends_in_a_commit_and_has_no_data_in_its_s
     }
     calls.sort_by_key(Vec::len);
     let usual = &calls[10];
-    assert!(usual.len() == 4 && usual[3].ends_with("; COMMIT\0"), "{usual:?}");
+    assert!(usual.len() == 4 && usual[3].contains("; COMMIT;"), "{usual:?}");
     assert!(!calls.concat().concat().contains("ROLLBACK"));
 
     calls.extend([requests_of("echo", "secret").await, requests_of("echo", "secret!").await]);

@@ -1,4 +1,4 @@
-//! The first revision of the schema, and its update while nodes serve.
+//! The earlier revisions of the schema, and their update while nodes serve.
 
 use std::cell::Cell;
 
@@ -13,6 +13,7 @@ use crate::{
 };
 
 const FIRST: &str = include_str!("../../released/databases/0c105a58-schema.sql");
+const SECOND: &str = include_str!("../../released/databases/19532933.sql");
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
@@ -67,10 +68,37 @@ async fn a_node_warns_of_the_first_revision_and_serves_through_its_update() {
         ("owner", true),
         ("app", true),
         ("backend", true),
-        ("both_ways", true),
+        ("both_ways", false),
         ("reporter", false),
     ] {
         assert_eq!(may_emit(&site.server, role).await, may, "{role}");
     }
     site.run("SET ROLE app; SELECT exosphere._change('/a', '\"a\":1'), exosphere._change('/a', '\"a\":1')").await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_role_that_may_only_read_cannot_emit_in_a_new_schema_or_after_an_update() {
+    const READERS: &str =
+        "CREATE ROLE analyst; CREATE ROLE browser; CREATE ROLE auditor; CREATE ROLE trusted;
+        ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO analyst, browser;
+        ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO analyst";
+    const GRANTS: &str = "GRANT USAGE ON SCHEMA exosphere TO auditor, trusted;
+        GRANT SELECT (answer) ON exosphere.calls TO auditor, trusted;
+        GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA exosphere TO trusted";
+    // The second revision gave this to each role that had `USAGE`.
+    let second =
+        format!("{SECOND}; GRANT EXECUTE ON FUNCTION exosphere._as_owner TO analyst, browser");
+    for (revision, schema) in [(1, FIRST), (2, &second), (3, postgres::SCHEMA)] {
+        let server = Postgres::start().await;
+        for sql in [READERS, schema, GRANTS] {
+            server.answers().await.batch_execute(sql).await.unwrap();
+        }
+
+        postgres::install(&PgPool::connect(&server.url()).await.unwrap()).await.unwrap();
+
+        for role in ["analyst", "browser", "auditor", "trusted"] {
+            assert_eq!(may_emit(&server, role).await, role == "trusted", "{role} in {revision}");
+        }
+    }
 }

@@ -4,6 +4,7 @@ mod bulks;
 pub(super) mod cable;
 mod connections;
 pub(super) mod honest;
+mod mistaken;
 mod nodes;
 
 use exosphere::live::*;

@@ -15,6 +15,8 @@ use tokio::{
 
 use crate::support::spawn;
 
+const FATAL: &[u8] = b"E\0\0\0\x22SFATAL\0VFATAL\0CXX000\0Mclosed\0\0";
+
 pub(crate) struct Cable {
     port: u16,
     state: Arc<State>,
@@ -28,6 +30,8 @@ struct State {
     is_cut: AtomicBool,
     connect_delay_ms: AtomicU64,
     delay_ms: AtomicU64,
+    /// The next request with this text gets a pooler's error in place of its answer.
+    fails_after: std::sync::Mutex<Option<&'static str>>,
     /// What each connection has sent, with one text for each round trip.
     requests: std::sync::Mutex<Vec<Vec<String>>>,
 }
@@ -76,6 +80,11 @@ impl Cable {
         self.state.delay_ms.store(delay.as_millis().try_into().unwrap(), Relaxed);
     }
 
+    /// Lets the server run the next request that contains `text`. Then ends its connection as Supavisor does.
+    pub(crate) fn fail_after(&self, text: &'static str) {
+        *self.state.fails_after.lock().unwrap() = Some(text);
+    }
+
     /// Returns the requests of each connection since the last call.
     pub(crate) fn take_requests(&self) -> Vec<Vec<String>> {
         self.state.requests.lock().unwrap().iter_mut().map(std::mem::take).collect()
@@ -93,14 +102,22 @@ impl State {
         let Ok(mut far) = TcpStream::connect(("127.0.0.1", target)).await else { return };
         near.set_nodelay(true).and_then(|()| far.set_nodelay(true)).unwrap();
         let (mut request, mut response) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+        let mut is_doomed = false;
         loop {
             let (bytes, to) = tokio::select! {
                 read = near.read(&mut request) => {
                     let bytes = &request[..read.unwrap_or(0)];
-                    self.requests.lock().unwrap()[number].push(String::from_utf8_lossy(bytes).into());
+                    let text = String::from_utf8_lossy(bytes);
+                    is_doomed |= self.fails_after.lock().unwrap().take_if(|part| text.contains(*part)).is_some();
+                    self.requests.lock().unwrap()[number].push(text.into());
                     (bytes, &mut far)
                 }
-                read = far.read(&mut response) => (&response[..read.unwrap_or(0)], &mut near),
+                read = far.read(&mut response) => {
+                    if is_doomed {
+                        return drop(near.write_all(FATAL).await);
+                    }
+                    (&response[..read.unwrap_or(0)], &mut near)
+                }
             };
             if let delay @ 1.. = self.delay_ms.load(Relaxed) {
                 tokio::time::sleep(Duration::from_millis(delay)).await;
