@@ -159,12 +159,7 @@ impl Frame {
         is_text: bool,
     ) -> Result<Self, WireError> {
         Ok(match kind {
-            kind::HELLO => {
-                let hello = header.read()?;
-                let (revision,) = header.read_optional().unwrap_or_default();
-                let (database,) = header.read_optional().unwrap_or_default();
-                Self::Hello(Hello { revision, database, ..hello })
-            }
+            kind::HELLO => Self::Hello(read_hello(header)?),
             kind::HAVE => Self::Have(header.read::<(Position,)>()?.0),
             kind::REPORT => Self::Report(header.read()?),
             kind::FLEETING => Self::Fleeting(read_fleeting(header, payload, is_text)?),
@@ -507,6 +502,14 @@ fn read_events(header: &mut Header<'_>, effects: &BTreeMap<u32, MessageId>) -> E
         }
     }
     events
+}
+
+/// Reads a greeting, whose later arrays an older node leaves out.
+fn read_hello(header: &mut Header<'_>) -> Result<Hello, WireError> {
+    let hello = header.read()?;
+    let (revision,) = header.read_optional().unwrap_or_default();
+    let (database,) = header.read_optional().unwrap_or_default();
+    Ok(Hello { revision, database, ..hello })
 }
 
 /// Decodes a fleeting message, with its sender if the frame names one.
