@@ -103,17 +103,22 @@ impl Feed {
             feed.mailbox().post(Call::Resumed);
         }
         let presence_view = presence::View::of(&feed, application, negotiation, permit).await;
-        if !attached.ready_due {
+        if attached.ready_due {
+            feed.show_once_ready(presence_view, tasks).await;
+        } else {
             presence_view.show();
-            return feed;
         }
-        // `ready` may refuse the client, which must not see who is present then.
-        match tokio::time::timeout(READY_TIMEOUT, feed.mailbox().ask(Call::Ready)).await {
+        feed
+    }
+
+    /// Calls the handler's `ready`, and waits for at most `READY_TIMEOUT`. Shows presence only if that accepts the client.
+    async fn show_once_ready(&self, presence_view: presence::View, tasks: &Tasks) {
+        match tokio::time::timeout(READY_TIMEOUT, self.mailbox().ask(Call::Ready)).await {
             Ok(Ok(())) => presence_view.show(),
             Ok(Err(_)) => {}
             Err(_) => {
                 debug!("the handler's `ready` timed out, answering the client anyway");
-                let mailbox = feed.mailbox().clone();
+                let mailbox = self.mailbox().clone();
                 tasks.spawn(Span::current(), async move {
                     if mailbox.ask(Call::Ready).await.is_ok() {
                         presence_view.show();
@@ -121,7 +126,6 @@ impl Feed {
                 });
             }
         }
-        feed
     }
 
     /// Applies the credential of a later poll to the session. That credential may have another expiry and other
