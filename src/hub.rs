@@ -141,13 +141,13 @@ pub(crate) use event::{Acknowledge, DecodedEvent, Emitted, EventForm, Payload, R
 #[cfg(feature = "socketio")]
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
-pub(crate) use gate::{
-    ChannelGuard, RenewalTurns, ShowError, Template, show, warn_of_failed_sign_in,
-};
+pub(crate) use gate::{ChannelGuard, Renewals, ShowError, Template, show, warn_of_failed_sign_in};
 pub(crate) use gate::{
     GuardAnswer, GuardCheck, GuardedConnection, RequestCopy, Right, RunPurpose, SLOW_GUARD,
     hide_if_left,
 };
+#[cfg(feature = "sqlx-0_9")]
+pub(crate) use joined::JoinedMark;
 pub(crate) use lending::LastLoan;
 pub(crate) use presence::{LISTED, OnlineFeed, Presence, PresenceFeed, PresenceSharing};
 pub use presence::{OnlineChange, PresenceChange};

@@ -192,7 +192,7 @@ mod node;
 /// take [`Tx`](postgres::Tx).
 #[cfg(feature = "sqlx-0_9")]
 pub mod postgres {
-    pub use crate::live::postgres::{SCHEMA, SchemaError, Tx, install};
+    pub use crate::live::postgres::{SCHEMA, Savepoint, SchemaError, Tx, install};
 }
 #[doc(hidden)]
 pub mod proto;

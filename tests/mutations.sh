@@ -351,7 +351,7 @@ whole channels::rights rights 'a returning client is not checked again' calls/re
 whole channels::rights rights 'a consent never ends' calls/permission_cache.rs \
   's/self\.is_fresh\(now\)\n\s+&& self\.permit\.validity\(session\.hub\(\)\)\.is_valid\(\)/(true || $&)/'
 whole channels::rights rights 'a right to read never ends' proto/readers/grants.rs \
-  's/self\.first_due\.is_some_and/false && $&/'
+  's/self\.first_check\.is_some_and/false && $&/'
 whole channels::rights once 'a channel resumes at the end' calls/subscriptions.rs \
   's/from = Some\(position\);//'
 whole channels::rights outcome 'a failed push is not reported' calls/outcome.rs \

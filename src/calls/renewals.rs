@@ -19,7 +19,11 @@ use crate::{
 const TURN_FOR: Duration = Duration::from_millis(100);
 
 /// The pauses before a guard is asked again whose last answer is too old to stand.
-const LAPSED_BACKOFF: Backoff = Backoff::from_millis(500, 4_000);
+const LAPSED_BACKOFF: Backoff = Backoff::from_millis(500, 8_000);
+
+/// What the errors of sqlx and other drivers say if a query for one row finds none. A guard that passes such an error
+/// on has had its answer, as for a member who was deleted.
+const NO_ROWS: &str = "no rows";
 
 /// The result of asking again.
 enum Verdict {
@@ -86,7 +90,7 @@ impl ClusterLookup {
     /// application's pool ahead of calls.
     async fn in_turn(&self, topic: &TopicName, asking: impl Future<Output = Verdict>) -> Verdict {
         let mut asking = std::pin::pin!(asking);
-        let turn = self.hub.gate().renewal_turns(topic).acquire().await;
+        let turn = self.hub.gate().renewals(topic).turn().await;
         if let Ok(verdict) = timeout(TURN_FOR, &mut asking).await {
             return verdict;
         }
@@ -119,7 +123,12 @@ impl ClusterLookup {
             Scope::Topic(_) => admit(Intent::Further(Right::Read)).await.map(|_| true),
         };
         let denial = match is_unchanged {
-            Ok(true) => return Verdict::Granted(grant.confirmed(asked_at)),
+            Ok(true) => {
+                if grant.scope != Scope::SignIn {
+                    gate.renewals(topic).handle_yes(asked_at);
+                }
+                return Verdict::Granted(grant.confirmed(asked_at));
+            }
             Ok(false) => return Verdict::Reconnect,
             Err(denial) => denial,
         };
@@ -133,7 +142,11 @@ impl ClusterLookup {
                 let route = self.route_of(topic).map(|route| route.template);
                 let who = route.as_deref().unwrap_or("a topic");
                 self.hub.warnings().note(Incident::Guard, who, denial.explanation());
-                grant.kept(asked_at).map_or(Verdict::Undecided, Verdict::Granted)
+                if denial.explanation().contains(NO_ROWS) {
+                    return Verdict::Undecided;
+                }
+                let kept = grant.kept(asked_at, gate.renewals(topic).last_yes());
+                kept.map_or(Verdict::Undecided, Verdict::Granted)
             }
         }
     }

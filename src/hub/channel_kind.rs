@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     Hub, Incident, PresenceSharing, Rates, Refusal,
-    gate::{ChannelGuard, RenewalTurns, Template},
+    gate::{ChannelGuard, Renewals, Template},
     shared_state::Loader,
 };
 use crate::{
@@ -22,7 +22,7 @@ pub(crate) struct ChannelKind {
     pub(crate) guard: ChannelGuard,
     /// True if the guard is a ready-made one, whose answer never changes.
     pub(crate) has_constant_guard: bool,
-    pub(crate) renewal_turns: RenewalTurns,
+    pub(crate) renewals: Renewals,
     pub(crate) rates: Option<Rates>,
     pub(crate) presence: Option<Arc<PresenceSharing>>,
     pub(crate) history: Option<History>,

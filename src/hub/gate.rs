@@ -78,7 +78,7 @@ pub(crate) use self::{
     permit::{AccessPermit, Validity},
     rates::{BucketOwner, counting_topics, note_opened_topics},
     refusals::{Refusals, RefusedClient},
-    renewals::RenewalTurns,
+    renewals::Renewals,
     requester::{Arrival, RequestCopy, Requester},
     template::Template,
     user_keys::UserKeys,
@@ -131,8 +131,8 @@ pub(crate) struct Gate {
     pub(crate) channels: ChannelKinds,
     pub(crate) channel_guards: ChannelGuards,
     pub(crate) runs: GuardRuns,
-    /// The turns of the topics that are no channels of an `App`.
-    renewal_turns: RenewalTurns,
+    /// For the topics that are no channels of an `App`.
+    renewals: Renewals,
     pub(crate) limiter: RateLimiter,
     pub(crate) states: SharedStateLoader,
     page_memory: PageMemory,

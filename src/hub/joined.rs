@@ -24,6 +24,27 @@ pub(crate) struct JoinedEvent {
     pub(crate) text: String,
 }
 
+/// How much had joined at one moment.
+#[cfg(feature = "sqlx-0_9")]
+#[derive(Clone, Copy)]
+pub(crate) struct JoinedMark {
+    events: usize,
+    rechecks: usize,
+}
+
+#[cfg(feature = "sqlx-0_9")]
+impl Joined {
+    pub(crate) fn mark(&self) -> JoinedMark {
+        JoinedMark { events: self.events.len(), rechecks: self.rechecks.len() }
+    }
+
+    /// Drops what has joined since `mark`. The transaction must have taken nothing meanwhile.
+    pub(crate) fn undo_since(&mut self, mark: JoinedMark) {
+        self.events.truncate(mark.events);
+        self.rechecks.truncate(mark.rechecks);
+    }
+}
+
 impl Joined {
     /// Adds an event for all readers of a topic. An error is the advice for one that cannot join.
     pub(crate) fn add(

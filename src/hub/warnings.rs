@@ -200,8 +200,8 @@ incidents! {
         of that node, and at the link to it";
     AccessWait, "access_wait": "a node has not confirmed a removal, sign-out or recheck, so the user may still have \
         access there: look for a node that is overloaded or cut off";
-    Guard, "guard": "a guard cannot say whether its readers may go on. Its last answer stands for ten minutes, and then \
-        their events wait: look at the error here, and at the database";
+    Guard, "guard": "a guard cannot say whether its readers may go on. Its last answer stands for ten minutes at most, and \
+        then their events wait: look at the error here, and at the database";
     CertificateExpiry, "certificate_expiry": "a certificate expires soon, or has expired: replace its file, or remove \
         it from the list of authorities";
     TlsFile, "tls_file": "cannot use the new TLS certificate, the old one stays in use: correct its files";

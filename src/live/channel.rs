@@ -203,7 +203,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
     /// runs every 10 s while a topic has subscribers, to find changes that nobody has published:
     /// [`version`](Self::version) makes that cheaper.
     ///
-    /// A function that takes the user, the claims or `Granted` is a second guard for readers, unless its state is
+    /// A function that takes the user, the claims or `Granted` is a second guard for subscribers, unless its state is
     /// [the same for all](Versioned::same_for_all). A client that it refuses hears nothing, and loses its subscription.
     ///
     /// A state of 16 KiB or more travels compressed. Keep secrets out of one with text that other users can write: its size

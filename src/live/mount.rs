@@ -24,8 +24,8 @@ use crate::{
     },
     base::{WarningLimiter, clock, logging::warn},
     hub::{
-        Allowed, ChannelGuard, ChannelKind, ChannelKinds, Gate, LISTED, PresenceSharing,
-        RenewalTurns, Template, shared_state::check_interval,
+        Allowed, ChannelGuard, ChannelKind, ChannelKinds, Gate, LISTED, PresenceSharing, Renewals,
+        Template, shared_state::check_interval,
     },
     id::TopicName,
     message::{
@@ -349,7 +349,7 @@ impl BoundChannel {
             template: Template::parse(pattern)?,
             guard: target.guard(guard, attributes),
             has_constant_guard: settings.has_constant_guard,
-            renewal_turns: RenewalTurns::default(),
+            renewals: Renewals::default(),
             rates: settings.rates,
             presence: settings.presence.map(sharing),
             history: settings.history,

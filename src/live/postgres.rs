@@ -17,6 +17,7 @@ mod reads;
 mod record;
 mod relay;
 mod roles;
+mod savepoint;
 mod schema;
 mod sql;
 mod status;
@@ -56,6 +57,7 @@ use self::{
     turns::Turns,
 };
 pub use self::{
+    savepoint::Savepoint,
     schema::{SCHEMA, SchemaError, install},
     tx::Tx,
 };

@@ -306,6 +306,13 @@ impl Broadcast {
         }
     }
 
+    /// Returns whether a socket has chosen a room that is a topic without a guard, such as the namespace's own.
+    fn is_closed_to_sender(&self, room: &Room) -> bool {
+        let Room::Named(name) = room else { return false };
+        self.sender.is_some()
+            && shared_topic(name).is_some_and(|topic| !self.namespace.hub.gate().covers(&topic))
+    }
+
     /// Returns the session whose socket id is `room`, on any node.
     fn find_socket(&self, room: &Room) -> Option<SessionId> {
         let Room::Named(room) = room else { return None };
@@ -332,7 +339,7 @@ impl Broadcast {
     /// ones.
     fn chosen_sessions(&self) -> Result<BTreeSet<SessionId>, InvalidTopicName> {
         let mut chosen = BTreeSet::new();
-        for room in &self.rooms {
+        for room in self.rooms.iter().filter(|room| !self.is_closed_to_sender(room)) {
             chosen.extend(self.members(room)?);
         }
         if self.rooms.is_empty() {

@@ -71,7 +71,7 @@ impl Namespace {
     /// connect again.
     ///
     /// Clients of other transports must pass it too, with an empty `auth`, for each request. So must a socket that
-    /// joins the namespace's path as a room, or emits to it.
+    /// joins the namespace's path as a room, or emits to it, which needs a guard of `Builder::authorize`.
     ///
     /// For the path of this namespace, it runs instead of `Builder::authenticate`. With `SocketIo::auth_token`, both
     /// run.

@@ -117,7 +117,7 @@ impl Socket {
     ///
     /// A room whose name begins with a slash is the topic with that name, which clients of all transports share.
     /// The client must pass the [guards](crate::Builder::authorize) of that topic, so the name may come from it. A
-    /// topic that has neither a guard nor a route is refused.
+    /// topic without such a guard or a channel is refused.
     ///
     /// # Errors
     ///

@@ -45,7 +45,7 @@ fn start(seed: u64, recovery: bool) -> (Cluster, [SocketIoClient; 2]) {
         SocketIo::new().recovery(recovery).ns("/", chat.on_keyed("order", order))
     };
     let builder = Cluster::builder(seed).route("/plain", || crate::support::publish);
-    let cluster = builder.socket_io(io).start().unwrap();
+    let cluster = builder.authorize("/news", async |_| Ok(())).socket_io(io).start().unwrap();
     let clients =
         [0, 1].map(|node| cluster.socket_io_client(node, "/", json!({ "token": "open" })));
     clients.iter().for_each(|client| client.emit("join", ()));
@@ -314,8 +314,8 @@ fn a_join_or_a_leave_holds_on_all_nodes_once_it_has_returned() {
         there.clone().except("red").emit("said", 2).await.unwrap();
         socket.leave("red").await.unwrap();
         assert_eq!(members("red"), [0, 0]);
-        socket.join("/plain").await.unwrap();
-        assert_eq!(members("/plain"), [1, 1]);
+        socket.join("/news").await.unwrap();
+        assert_eq!(members("/news"), [1, 1]);
         socket.join_topic("/sports").await.unwrap();
         assert_eq!(members("/sports"), [1, 1]);
         her.join("blue").await.unwrap();

@@ -111,6 +111,10 @@ impl Way {
                 guard == Guard::Authorize
                     || wide.is_some() && matches!(guard, Guard::PathInAuthenticate | Guard::Ready)
             }
+            // The same opens it as a room.
+            (Self::SocketIoRoom, _) => {
+                guard == Guard::Authorize || wide.is_some() && guard != Guard::Rooms
+            }
             (_, Guard::Authorize | Guard::PathInAuthenticate) => true,
             // These have routes of their own, and the other guards belong to the room's route.
             (Self::AtmosphereRooms | Self::BareWebSocket, _) => false,

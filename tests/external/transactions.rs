@@ -156,13 +156,16 @@ async fn nodes_with_one_cluster_name_and_two_databases_refuse_each_other() {
     );
     let staging = PgPool::connect(&staging).await.unwrap();
     postgres::install(&staging).await.unwrap();
+    let copy = site.server.standby().await;
+    copy.answers().await.batch_execute("SELECT pg_promote()").await.unwrap();
+    let of_copy = PgPool::connect(&copy.url()).await.unwrap();
     let mut towers = Vec::new();
 
-    for pool in [&site.pool, &site.pool, &staging, &elsewhere.pool] {
+    for pool in [&site.pool, &site.pool, &staging, &elsewhere.pool, &of_copy] {
         towers.push(site.start_with(pool, Channel::new(anyone)).await);
     }
 
-    for (tower, members) in towers.iter().zip([2, 2, 1, 1]) {
+    for (tower, members) in towers.iter().zip([2, 2, 1, 1, 1]) {
         let warnings = || tower.node.report().warnings.into_iter();
         let is_warned = || warnings().any(|warning| warning.message.contains("another database"));
         let count = || tower.node.members().current().members().len();

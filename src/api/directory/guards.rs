@@ -99,7 +99,7 @@ impl RouteGuards for Arc<ClusterLookup> {
 
 impl ClusterLookup {
     /// Asks the gate whether a client has `right` in a topic that it may have named as a Socket.IO room. Refuses a
-    /// topic that has neither a guard nor a route, because that is the server's own.
+    /// topic that no guard's pattern covers, such as the server's own, or the path of a namespace.
     pub(crate) async fn admit_to_room(
         self: &Arc<Self>,
         requester: &Requester,
@@ -107,13 +107,21 @@ impl ClusterLookup {
         right: Right,
     ) -> Result<AccessPermit, Denial> {
         let gate = self.hub.gate();
-        if gate.covers(topic) || self.route_of(topic).is_some() {
-            return gate.admit(&self.hub, self, requester, topic, Intent::Further(right)).await;
-        }
+        let denial = if gate.covers(topic) {
+            let permit =
+                gate.admit(&self.hub, self, requester, topic, Intent::Further(right)).await?;
+            // A channel's handlers check that for calls, but none sees this message.
+            if right == Right::Read || permit.allowed().is_none_or(|allowed| allowed.may_write) {
+                return Ok(permit);
+            }
+            Denial::new(RefusalCause::ReadOnly, "you may only read this channel")
+        } else {
+            Denial::new(RefusalCause::Guard, NOT_A_ROOM)
+        };
         let principal = requester.holder().principal.clone();
         let subject =
             RefusedClient { topic: Some(topic.clone()), principal, ..RefusedClient::default() };
-        Err(gate.refusals().refuse(&subject, Denial::new(RefusalCause::Guard, NOT_A_ROOM)))
+        Err(gate.refusals().refuse(&subject, denial))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Instant};
 
 use http::request::Parts;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::{AccessPermit, Gate, Intent, Requester, WriteAccess};
@@ -42,9 +43,9 @@ impl Gate {
         })
     }
 
-    /// Returns the turns in which the guards of a topic run in the background.
-    pub(crate) fn renewal_turns(&self, topic: &TopicName) -> &RenewalTurns {
-        self.channels.of(topic).map_or(&self.renewal_turns, |kind| &kind.renewal_turns)
+    /// Returns what the renewals of a topic share with all of its kind.
+    pub(crate) fn renewals(&self, topic: &TopicName) -> &Renewals {
+        self.channels.of(topic).map_or(&self.renewals, |kind| &kind.renewals)
     }
 
     /// Returns whether the guards that are asked for `intent` grant the right to read `topic`, and may answer
@@ -65,17 +66,32 @@ impl Gate {
     }
 }
 
-/// Limits how many guards run in the background at once.
-pub(crate) struct RenewalTurns(Semaphore);
+/// What the renewals of one kind of channel share.
+pub(crate) struct Renewals {
+    turns: Semaphore,
+    last_yes: Mutex<Option<Instant>>,
+}
 
-impl RenewalTurns {
-    pub(crate) async fn acquire(&self) -> SemaphorePermit<'_> {
-        self.0.acquire().await.expect("the semaphore is never closed")
+impl Renewals {
+    /// Waits for a turn to run the guards in the background.
+    pub(crate) async fn turn(&self) -> SemaphorePermit<'_> {
+        self.turns.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Records that a renewal which began at `asked_at` has succeeded.
+    pub(crate) fn handle_yes(&self, asked_at: Instant) {
+        let mut last_yes = self.last_yes.lock();
+        *last_yes = Some(asked_at).max(*last_yes);
+    }
+
+    /// Returns when the latest renewal began that has succeeded.
+    pub(crate) fn last_yes(&self) -> Option<Instant> {
+        *self.last_yes.lock()
     }
 }
 
-impl Default for RenewalTurns {
+impl Default for Renewals {
     fn default() -> Self {
-        Self(Semaphore::new(TURNS))
+        Self { turns: Semaphore::new(TURNS), last_yes: Mutex::default() }
     }
 }

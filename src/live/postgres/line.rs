@@ -122,10 +122,11 @@ impl Line {
         })
     }
 
-    /// Learns which database a connection leads to. A server shares its identifier with its replicas, but not with a
-    /// server that has loaded its dump.
+    /// Learns which database a connection leads to. A copy of a server's disk has its identifier, so the time of its
+    /// start counts too. After a restart or a failover, all nodes learn the new one within seconds.
     pub(super) async fn identify(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
-        let sql = "SELECT current_database() || '@' || system_identifier FROM pg_control_system()";
+        let sql = "SELECT concat_ws('@', current_database(), system_identifier, \
+            extract(epoch FROM pg_postmaster_start_time())) FROM pg_control_system()";
         let row = within(ANSWER_WITHIN, fetch(connection, sql.to_owned())).await?.pop();
         *self.identity.lock() = Some(row.ok_or(sqlx::Error::RowNotFound)?.try_get(0)?);
         Ok(())

@@ -97,7 +97,9 @@ impl CallRecord {
             let answer = expression_for(answer.as_ref().and_then(Message::as_text), lease).await?;
             let end = format!("exosphere._end_call({id}, {digest}, {}, {answer})", quote(topic));
             let restore = roles.restore();
-            lease.commit(&format!("{CHECK_TRANSACTION}; {restore}; SELECT {end} AS answer")).await
+            // Deferred triggers must run in the handler's role, or they would pass its row-level security.
+            let finish = format!("{CHECK_TRANSACTION}; SET CONSTRAINTS ALL IMMEDIATE");
+            lease.commit(&format!("{finish}; {restore}; SELECT {end} AS answer")).await
         };
         let row = committing.await.map_err(explain_mistake)?;
         read_answer(&row.ok_or(sqlx::Error::RowNotFound)?)

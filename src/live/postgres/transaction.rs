@@ -121,19 +121,17 @@ impl Transaction {
 
     /// Writes the events that the handler has emitted without its `Tx` so far, so that they precede the next one.
     async fn catch_up(&mut self) -> sqlx::Result<()> {
-        if self.take_joined_events() > 0 { self.write_joined_events().await } else { Ok(()) }
+        self.take_joined_events();
+        if self.joined.is_empty() { Ok(()) } else { self.write_joined_events().await }
     }
 
-    /// Returns how many are new.
-    fn take_joined_events(&mut self) -> usize {
+    fn take_joined_events(&mut self) {
         let events =
             CurrentCall::with_joined(|joined| take(&mut joined.events)).unwrap_or_default();
-        let count = events.len();
         for event in events {
             let kind = event.key.map_or_else(|| "topic".to_owned(), |key| format!("{ONCE}{key}"));
             self.joined.push([kind, event.topic.as_str().to_owned(), event.text]);
         }
-        count
     }
 
     /// The server counts the written ones, because a rollback to a savepoint may have undone some from before it.

@@ -10,7 +10,7 @@ use serde::Serialize;
 use sqlx::PgConnection;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-use super::transaction::Transaction;
+use super::{savepoint::Savepoint, transaction::Transaction};
 use crate::{
     api::{topic::PublishError, users::topic_of},
     id::{Principal, TopicName},
@@ -34,7 +34,7 @@ use crate::{
 /// if it finds [another topic](Self::lock) locked. If it pauses for 5 s between two statements, its call fails.
 ///
 /// What the handler emits to a [`Topic`](crate::Topic) or a [`User`](crate::User) commits with it too, and so does
-/// [`User::recheck`](crate::User::recheck). A savepoint undoes only what was emitted through `Tx`. What cannot join the
+/// [`User::recheck`](crate::User::recheck). [`begin`](Self::begin) makes a savepoint that undoes these too. What cannot join the
 /// transaction, such as a write to a map, fails. Spawned tasks and a topic's ephemeral events are no part of it.
 ///
 /// A handler can use `SET`, also for its `ROLE`. Afterwards, the node resets the connection to what the pool's
@@ -134,6 +134,14 @@ impl Tx {
         let topics = topics.into_iter().map(|topic| TopicName::parse(topic.as_ref()));
         let topics = topics.collect::<Result<_, _>>()?;
         self.writable()?.lock(topics).await
+    }
+
+    /// Begins a savepoint. Rolling it back undoes its writes, and what the handler has emitted meanwhile.
+    ///
+    /// A savepoint that you make in SQL, or on the bare connection, does not undo what was emitted to a
+    /// [`Topic`](crate::Topic) or a [`User`](crate::User).
+    pub async fn begin(&mut self) -> sqlx::Result<Savepoint<'_>> {
+        Savepoint::new(self).await
     }
 
     /// Sends an event to the subscribers of the call's topic, if the transaction commits.

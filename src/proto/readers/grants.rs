@@ -7,9 +7,11 @@
 //!     +------ renewed ------+--------------+
 //! ```
 //!
-//! A *grant* is the "yes" of the sign-in or of a guard. Once it is *due*, the next thing to deliver starts a
-//! [`Renewal`], and is delivered meanwhile. Once it has *lapsed*, delivery waits for the renewal. So a quiet topic
+//! A *grant* is the "yes" of the sign-in or of a guard. A [`Renewal`] begins once it is *due*, if it is in use, and
+//! else with the next thing to deliver. Delivery goes on meanwhile, until the grant has *lapsed*. So a quiet topic
 //! costs no run of its guard, and a busy one no delay.
+//!
+//! A guard that cannot answer keeps only a grant that had not lapsed. Any other may have been revoked long ago.
 #![cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has a gate"))]
 
 use std::time::{Duration, Instant};
@@ -22,6 +24,9 @@ use crate::{
 /// When a guard is asked again at the earliest, and over which time those runs are spread.
 const GUARD_DUE: Duration = Duration::from_secs(30);
 const GUARD_JITTER: Duration = Duration::from_secs(6);
+
+/// From when a delivery shows that a grant is in use.
+const IN_USE_AFTER: Duration = Duration::from_secs(15);
 
 /// When a guard that has failed is asked again. A run that hangs then times out before the grant lapses.
 const FAILED_GUARD_DUE: Duration = Duration::from_secs(20);
@@ -40,8 +45,8 @@ const SIGN_IN_JITTER: Duration = Duration::from_secs(100);
 #[derive(Debug, Default)]
 pub(in crate::proto) struct Grants {
     by_scope: SmallMap<Scope, Grant>,
-    /// When the first of them is due.
-    first_due: Option<Instant>,
+    /// From when the first of them must be checked.
+    first_check: Option<Instant>,
 }
 
 impl Grants {
@@ -49,13 +54,13 @@ impl Grants {
     pub(in crate::proto) fn insert(&mut self, grant: Grant) {
         if self.get(grant.scope).is_none_or(|known| known.since <= grant.since) {
             self.by_scope.insert(grant.scope, grant);
-            self.first_due = self.by_scope.values().map(Grant::due).min();
+            self.first_check = self.by_scope.values().map(Grant::checked_from).min();
         }
     }
 
     pub(in crate::proto) fn remove(&mut self, scope: Scope) {
         if self.by_scope.remove(&scope).is_some() {
-            self.first_due = self.by_scope.values().map(Grant::due).min();
+            self.first_check = self.by_scope.values().map(Grant::checked_from).min();
         }
     }
 
@@ -72,6 +77,7 @@ impl Grants {
         for scope in [scope, Scope::Path, Scope::RawPath] {
             let Some(grant) = self.by_scope.get_mut(&scope) else { continue };
             worst = worst.max(grant.standing(now));
+            grant.is_in_use |= has_news && grant.checked_from() <= now;
             if has_news && grant.try_begin_renewal(now) {
                 due.push(*grant);
             }
@@ -79,10 +85,10 @@ impl Grants {
         worst
     }
 
-    /// Adds the grants to `due` that are renewed even on a quiet connection, if their time has come.
+    /// Adds the grants to `due` that are renewed without waiting for news, if their time has come.
     pub(in crate::proto) fn check_eager(&mut self, due: &mut Vec<Grant>, now: Instant) {
         for grant in self.by_scope.values_mut() {
-            if grant.scope.is_eager() && grant.try_begin_renewal(now) {
+            if (grant.scope.is_eager() || grant.is_in_use) && grant.try_begin_renewal(now) {
                 due.push(*grant);
             }
         }
@@ -97,8 +103,9 @@ impl Grants {
         self.by_scope.keys().copied().find(|scope| matches!(scope, Scope::Online { .. }))
     }
 
-    pub(in crate::proto) fn is_any_due(&self, now: Instant) -> bool {
-        self.first_due.is_some_and(|due| due <= now)
+    /// Returns false if all grants are so young that [`check`](Self::check) would do nothing.
+    pub(in crate::proto) fn needs_check(&self, now: Instant) -> bool {
+        self.first_check.is_some_and(|from| from <= now)
     }
 
     /// Returns when the next grant becomes due, or an eager one that is overdue must be renewed.
@@ -144,12 +151,13 @@ pub(in crate::proto) enum Standing {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct Grant {
     pub(crate) scope: Scope,
-    /// When the last run began that said "yes". `None` if a part of the check is still to come.
+    /// When the last run began that said "yes". `None` if a part of the check is still to come, or if it has lapsed.
     confirmed: Option<Instant>,
     /// When the last run began, even if it could not answer.
     since: Instant,
     /// The share of the jitter, in 65,536ths.
     jitter: u16,
+    is_in_use: bool,
     is_being_renewed: bool,
 }
 
@@ -159,7 +167,14 @@ impl Grant {
         // The id is random. A large odd step spreads the topics of one session.
         let topic = if let Scope::Topic(topic) = scope { topic.0 as u16 } else { 0 };
         let jitter = (session.to_bits() as u16).wrapping_add(topic.wrapping_mul(40_503));
-        Self { scope, confirmed: Some(asked_at), since: asked_at, jitter, is_being_renewed: false }
+        Self {
+            scope,
+            confirmed: Some(asked_at),
+            since: asked_at,
+            jitter,
+            is_in_use: false,
+            is_being_renewed: false,
+        }
     }
 
     /// Returns this grant in a form that has lapsed already, so that the first thing to deliver waits for a renewal.
@@ -169,14 +184,18 @@ impl Grant {
 
     /// Returns this grant after a run that began at `asked_at`, and said "yes".
     pub(crate) fn confirmed(self, asked_at: Instant) -> Self {
-        Self { confirmed: Some(asked_at), since: asked_at, is_being_renewed: false, ..self }
+        Self { confirmed: Some(asked_at), ..self.restarted(asked_at) }
     }
 
-    /// Returns this grant after a run that began at `asked_at`, and could not answer. Returns `None` if the last "yes"
-    /// is too old to stand.
-    pub(crate) fn kept(self, asked_at: Instant) -> Option<Self> {
-        let kept = Self { since: asked_at, is_being_renewed: false, ..self };
-        (asked_at < self.confirmed? + KEPT_FOR).then_some(kept)
+    /// Returns this grant after a run that began at `asked_at`, and could not answer. `last_yes` is when the last run
+    /// began that said "yes" to any client.
+    ///
+    /// Returns `None` if the grant is too old to stand, or if the guard has worked for others since its last failure.
+    /// The error is then about this client.
+    pub(crate) fn kept(self, asked_at: Instant, last_yes: Option<Instant>) -> Option<Self> {
+        let confirmed = self.confirmed?;
+        let works_for_others = confirmed < self.since && last_yes.is_some_and(|at| self.since < at);
+        (asked_at < confirmed + KEPT_FOR && !works_for_others).then(|| self.restarted(asked_at))
     }
 
     /// Returns from when a renewal may begin.
@@ -188,6 +207,18 @@ impl Grant {
         };
         let due = self.since + earliest + jitter * u32::from(self.jitter) / (1 << 16);
         if self.scope == Scope::SignIn { due } else { due.min(self.lapses()) }
+    }
+
+    fn restarted(self, since: Instant) -> Self {
+        Self { since, is_in_use: false, is_being_renewed: false, ..self }
+    }
+
+    fn checked_from(&self) -> Instant {
+        if self.scope == Scope::SignIn {
+            self.due()
+        } else {
+            self.due().min(self.since + IN_USE_AFTER)
+        }
     }
 
     fn lapses(&self) -> Instant {
@@ -209,7 +240,15 @@ impl Grant {
 
     /// Returns true if the grant is due, and no renewal has begun yet.
     fn try_begin_renewal(&mut self, now: Instant) -> bool {
-        self.due() <= now && !std::mem::replace(&mut self.is_being_renewed, true)
+        if now < self.due() || self.is_being_renewed {
+            return false;
+        }
+        if self.lapses() <= now {
+            self.confirmed = None;
+        }
+        self.is_in_use = true; // So that the grant stays the same until its renewal ends.
+        self.is_being_renewed = true;
+        true
     }
 }
 
@@ -241,13 +280,35 @@ mod tests {
     fn only_news_begin_a_renewal_and_only_once() {
         let (mut grants, start) = granted(ROOM);
         let mut due = Vec::new();
-        assert_eq!(grants.check(ROOM, true, &mut due, start + 29 * SECOND), Standing::Fresh);
+        assert_eq!(grants.check(ROOM, true, &mut due, start + 14 * SECOND), Standing::Fresh);
         assert_eq!(grants.check(ROOM, false, &mut due, start + 37 * SECOND), Standing::Due);
         grants.check_eager(&mut due, start + 37 * SECOND);
         assert_eq!(due, []);
         assert_eq!(grants.check(ROOM, true, &mut due, start + 38 * SECOND), Standing::Due);
         assert_eq!(grants.check(ROOM, true, &mut due, start + 39 * SECOND), Standing::Lapsed);
         assert_eq!(due.len(), 1);
+    }
+
+    #[test]
+    fn a_grant_in_use_is_renewed_without_further_news() {
+        let (mut grants, start) = granted(ROOM);
+        let mut due = Vec::new();
+        grants.check(ROOM, true, &mut due, start + 20 * SECOND);
+        grants.check_eager(&mut due, start + 36 * SECOND);
+        assert!(due[0].kept(start + 36 * SECOND, None).is_some());
+    }
+
+    #[test]
+    fn a_failure_keeps_no_grant_that_had_lapsed_or_whose_guard_works_for_others() {
+        let (mut grants, start) = granted(ROOM);
+        let first = *grants.get(ROOM).unwrap();
+        let failed = first.kept(start + 30 * SECOND, Some(start + 29 * SECOND)).unwrap();
+        assert!(failed.kept(start + 50 * SECOND, Some(start + 29 * SECOND)).is_some());
+        assert_eq!(failed.kept(start + 50 * SECOND, Some(start + 31 * SECOND)), None);
+
+        let mut due = Vec::new();
+        grants.check(ROOM, true, &mut due, start + 40 * SECOND);
+        assert_eq!(due[0].kept(start + 40 * SECOND, None), None);
     }
 
     #[test]
@@ -261,17 +322,17 @@ mod tests {
     #[test]
     fn a_failing_guard_keeps_its_answer_for_ten_minutes() {
         let (grants, start) = granted(ROOM);
-        let grant = grants.get(ROOM).unwrap().kept(start + 590 * SECOND).unwrap();
+        let grant = grants.get(ROOM).unwrap().kept(start + 590 * SECOND, None).unwrap();
         assert_eq!(grant.standing(start + 599 * SECOND), Standing::Fresh);
         assert_eq!(grant.standing(start + 600 * SECOND), Standing::Lapsed);
-        assert_eq!(grant.kept(start + 600 * SECOND), None);
+        assert_eq!(grant.kept(start + 600 * SECOND, None), None);
     }
 
     #[test]
     fn an_unconfirmed_grant_allows_nothing_even_if_its_guard_fails() {
         let (grants, start) = granted(ROOM);
         let grant = grants.get(ROOM).unwrap().unconfirmed();
-        assert_eq!((grant.standing(start), grant.kept(start)), (Standing::Lapsed, None));
+        assert_eq!((grant.standing(start), grant.kept(start, None)), (Standing::Lapsed, None));
     }
 
     #[test]
@@ -290,6 +351,6 @@ mod tests {
         let first = *grants.get(ROOM).unwrap();
         grants.insert(first.confirmed(start + 30 * SECOND));
         grants.insert(first);
-        assert!(!grants.is_any_due(start + 59 * SECOND));
+        assert!(grants.next_due(start).unwrap() >= start + 60 * SECOND);
     }
 }

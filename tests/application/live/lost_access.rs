@@ -107,6 +107,7 @@ fn a_subscription_outlasts_each_refusal_that_leaves_the_right_to_read() {
         cluster.run(async {
             let bob = cluster.connect(0, "/live").await.unwrap();
             let room = bob.subscribe("/room/1").await.unwrap();
+            let _state = bob.shared_state::<String>("/room/1").await.unwrap();
             *database.lock().unwrap() = right;
 
             assert!(room.call::<Value>(call, ()).await.is_err());

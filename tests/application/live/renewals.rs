@@ -37,6 +37,8 @@ struct Rows {
     removed: BTreeSet<String>,
     signed_out: BTreeSet<String>,
     is_away: bool,
+    /// The error that a removed member causes, in place of a refusal.
+    error: Option<&'static str>,
     query_takes: Duration,
     guard_runs: usize,
 }
@@ -63,10 +65,12 @@ impl Database {
             return Err("the database is away".into());
         }
         sleep(takes).await;
-        if self.rows().removed.contains(user.as_str()) {
-            return refuse("members_only", "Only members may enter.");
+        let rows = self.rows();
+        match rows.error {
+            _ if !rows.removed.contains(user.as_str()) => Ok(()),
+            Some(error) => Err(error.into()),
+            None => refuse("members_only", "Only members may enter."),
         }
-        Ok(())
     }
 }
 
@@ -334,6 +338,49 @@ fn a_guard_that_hangs_keeps_its_answer_for_ten_minutes_and_then_events_wait() {
 }
 
 #[test]
+fn an_outage_keeps_the_readers_of_a_slow_room_but_revives_no_lapsed_right() {
+    let (builder, db) = site();
+    let cluster = builder.start().unwrap();
+    cluster.run(async {
+        let (ana, bob) =
+            (enter(&cluster, "ana", "/room/slow").await, enter(&cluster, "bob", ROOM).await);
+        let (mut of_ana, mut of_bob) = (ana.1.on(TICK), bob.1.on(TICK));
+        db.remove("bob");
+
+        for number in 0..12 {
+            db.rows().is_away = number >= 3;
+            cluster.topic(1, "/room/slow").unwrap().emit(TICK, number).await.unwrap();
+            sleep(19 * SECOND).await;
+            assert_eq!(drain(&mut of_ana).await, (vec![number], None));
+        }
+        cluster.topic(1, ROOM).unwrap().emit(TICK, 7).await.unwrap();
+
+        assert_eq!(hear(&mut of_bob, MINUTE).await, (vec![], None));
+    });
+}
+
+#[test]
+fn an_error_about_one_member_is_not_taken_for_an_outage() {
+    let of_sqlx = "no rows returned by a query that expected to return at least one row";
+    for (error, most) in [(of_sqlx, 40), ("not a member", 100)] {
+        let (builder, db) = site();
+        let cluster = builder.start().unwrap();
+        cluster.run(async {
+            let (_ana, bob) =
+                (enter(&cluster, "ana", ROOM).await, enter(&cluster, "bob", ROOM).await);
+            let mut of_bob = bob.1.on(TICK);
+            db.rows().error = Some(error);
+            db.remove("bob");
+
+            let ((), (heard, _)) =
+                tokio::join!(tick(&cluster, ROOM, 180), hear(&mut of_bob, 3 * MINUTE));
+
+            assert!(heard.len() <= most, "{error}: {}", heard.len());
+        });
+    }
+}
+
+#[test]
 fn a_revoked_login_ends_within_15_minutes_and_another_notices_nothing() {
     let (builder, db) = site();
     let cluster = builder.start().unwrap();
@@ -431,6 +478,11 @@ mod socket_io {
         Ok(event.acknowledge(emitted.is_ok())?)
     }
 
+    async fn list(socket: Socket, event: socketio::Event) -> Result<(), HandlerError> {
+        let sockets = socket.to(&event.parse::<String>()?).fetch_sockets()?;
+        Ok(event.acknowledge(!sockets.is_empty())?)
+    }
+
     fn numbers(client: &SocketIoClient) -> Vec<u32> {
         client.received().iter().map(|(_, arguments)| arguments.parse().unwrap()).collect()
     }
@@ -441,6 +493,7 @@ mod socket_io {
         let by_token = async |Bearer(name): Bearer| Ok(Principal::new(&name)?);
         let app = App::with_state(Arc::clone(&db)).sign_in(by_token);
         let app = app.channel("/room/{id}", Channel::new(member));
+        let app = app.channel("/news", Channel::new(async || Ok(Allow::read())));
         let members = Arc::clone(&db);
         let io = move || {
             let db = Arc::clone(&members);
@@ -449,7 +502,7 @@ mod socket_io {
                 let is_removed = db.rows().removed.contains(auth["token"].as_str().unwrap());
                 async move { if is_removed { Err(socketio::Refusal::new("no")) } else { Ok(()) } }
             });
-            let rooms = Namespace::new().on("join", join).on("shout", shout);
+            let rooms = Namespace::new().on("join", join).on("shout", shout).on("list", list);
             SocketIo::new().auth_token(true).ns("/rooms", rooms).ns("/members", guarded)
         };
         (Cluster::builder(1).nodes(2).mount(app).socket_io(io).start().unwrap(), db)
@@ -496,10 +549,22 @@ mod socket_io {
     }
 
     #[test]
-    fn a_room_reaches_no_topic_of_the_server() {
+    fn a_room_reaches_only_topics_whose_guards_allow_it() {
         let (cluster, _) = start();
         let eve = cluster.socket_io_client(0, "/rooms", json!({ "token": "eve" }));
-        for (event, room) in [("join", "/internal"), ("shout", "/internal"), ("join", "internal")] {
+        let tries = [
+            ("join", "internal", true),
+            ("join", "/internal", false),
+            ("shout", "/internal", false),
+            ("shout", "/rooms", false),
+            ("shout", "/live", false),
+            ("join", "/news", true),
+            ("shout", "/news", false),
+            ("shout", ROOM, true),
+            ("list", "/rooms", false),
+        ];
+        let _ana = cluster.socket_io_client(0, "/rooms", json!({ "token": "ana" }));
+        for (event, room, _) in tries {
             eve.emit_with_ack(event, room);
         }
         cluster.run_for(5 * SECOND);
@@ -512,6 +577,6 @@ mod socket_io {
 
         let answers: Vec<bool> =
             eve.acknowledgements().iter().map(|answer| answer.parse().unwrap()).collect();
-        assert_eq!((answers, eve.received()), (vec![false, false, true], vec![]));
+        assert_eq!((answers, eve.received()), (tries.map(|(.., works)| works).to_vec(), vec![]));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use exosphere::{AnswerError, client, live::*, postgres::Tx};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use sqlx::{Connection as _, PgPool};
+use sqlx::PgPool;
 
 use super::{ADDED, Site, add, connect, insert, load, next, until_true};
 use crate::support::{TIMEOUT, meet, post, spawn};

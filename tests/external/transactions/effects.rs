@@ -61,7 +61,7 @@ async fn a_savepoint_does_not_undo_an_event_from_before_it() {
         tx.execute("SAVEPOINT undo").await?;
         tx.emit(ADDED, "undone".to_owned()).await?;
         tx.execute("ROLLBACK TO undo").await?;
-        say(&list, "after").await
+        tx.emit(ADDED, "after".to_owned()).await
     }
     let site = Site::new().await;
     let tower = site.start(Channel::new(anyone).on("add", add)).await;
@@ -72,6 +72,58 @@ async fn a_savepoint_does_not_undo_an_event_from_before_it() {
     list.call::<()>("add", ()).await.unwrap();
 
     assert_eq!([next(&mut added).await, next(&mut added).await], ["before", "after"]);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_savepoint_undoes_what_was_emitted_to_a_topic_in_it() {
+    async fn add(mut tx: Tx, list: Topic) -> Result {
+        let mut outer = tx.begin().await?;
+        say(&list, "kept").await?;
+        let inner = outer.begin().await?;
+        say(&list, "rolled back").await?;
+        inner.rollback().await?;
+        outer.commit().await?;
+        let mut dropped = tx.begin().await?;
+        sqlx::query("INSERT INTO items (text) VALUES ('dropped')").execute(&mut *dropped).await?;
+        say(&list, "dropped").await?;
+        drop(dropped);
+        say(&list, "after").await
+    }
+    let site = Site::new().await;
+    let tower = site.start(Channel::new(anyone).on("add", add)).await;
+    let ana = connect(&tower, "ana").await;
+    let list = ana.subscribe("/list/1").await.unwrap();
+    let mut added = list.on(ADDED);
+
+    list.call::<()>("add", ()).await.unwrap();
+
+    assert_eq!([next(&mut added).await, next(&mut added).await], ["kept", "after"]);
+    assert!(site.items().await.is_empty());
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_deferred_trigger_runs_in_the_role_of_its_handler() {
+    async fn add(mut tx: Tx) -> Result<i64> {
+        tx.execute("SET LOCAL ROLE tenant").await?;
+        insert(&mut tx, "nobody").await
+    }
+    let site = Site::new().await;
+    site.run(
+        "CREATE ROLE tenant; GRANT ALL ON items, items_id_seq TO tenant;
+        CREATE FUNCTION sign() RETURNS trigger LANGUAGE plpgsql AS
+        $$ BEGIN UPDATE items SET text = current_user; RETURN NULL; END $$;
+        CREATE CONSTRAINT TRIGGER sign AFTER INSERT ON items INITIALLY DEFERRED
+        FOR EACH ROW EXECUTE FUNCTION sign()",
+    )
+    .await;
+    let tower = site.start(Channel::new(anyone).on("add", add)).await;
+    let ana = connect(&tower, "ana").await;
+
+    ana.subscribe("/list/1").await.unwrap().call::<i64>("add", ()).await.unwrap();
+
+    assert_eq!(site.items().await, ["tenant"]);
 }
 
 #[tokio::test]

@@ -37,10 +37,10 @@ impl Attachment {
             };
             self.fleeting = self.fleeting.split_off(is_read);
         }
-        let is_any_due = self.grants.is_any_due(now);
+        let needs_check = self.grants.needs_check(now);
         for reader in &mut self.readers {
             reader.standing = Standing::Fresh;
-            if !is_any_due || reader.permission == ReadPermission::Held {
+            if !needs_check || reader.permission == ReadPermission::Held {
                 continue;
             }
             let state = topic(reader.topic);
