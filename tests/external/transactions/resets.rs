@@ -135,7 +135,7 @@ async fn a_reset_that_fails_does_not_fail_its_committed_call() {
     site.run(
         "CREATE FUNCTION spoil() RETURNS trigger LANGUAGE plpgsql
             AS $$ BEGIN RESET ROLE; ALTER ROLE app RENAME TO gone; RETURN NULL; END $$;
-        CREATE CONSTRAINT TRIGGER spoil AFTER INSERT ON items INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION spoil()",
+        CREATE TRIGGER spoil AFTER INSERT ON exosphere.calls FOR EACH ROW EXECUTE FUNCTION spoil()",
     )
     .await;
 
