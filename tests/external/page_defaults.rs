@@ -64,7 +64,15 @@ fn app() -> App {
         .channel("/room/{id}", room)
         .channel("/state", state)
         .channel("/map", Channel::new(anyone).map().on("set", set))
+        .channel("/list", Channel::new(anyone).load(load_list))
         .channel("/closed", closed)
+}
+
+/// Loads rows whose ids follow each other, so that rounding would make them equal.
+async fn load_list(rows: Rows) -> Result<Versioned> {
+    let ids = (IDS.2..IDS.2 + 5).rev().filter(|id| (rows.first..=rows.last).contains(id));
+    let list = ids.take(rows.limit.try_into()?).map(|id| serde_json::json!({ "id": id }));
+    Ok(Versioned::new(1, list.collect::<Vec<_>>()).list("id"))
 }
 
 /// Causes a gap: its second run emits another line in place of the first.

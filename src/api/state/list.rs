@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::HashMap};
 
 use serde_json::value::RawValue;
 
-use super::{MAX_BYTES, MAX_VERSION};
+use super::MAX_BYTES;
 use crate::proto::wire::rows::Rows;
 
 /// Encodes one page of a list: the newest rows of the array `json` that fit the `wanted` count and the size limit.
@@ -18,7 +18,7 @@ pub(super) fn window(json: &str, cursor: &str, wanted: Rows) -> Result<String, S
     let mut rows = Vec::new();
     for row in all.unwrap_or_default() {
         let at = cursor_of(row, cursor).ok_or_else(|| {
-            format!("each row needs a field {cursor:?} with an integer below 2^53")
+            format!("each row needs a field {cursor:?} with an integer that fits an `i64`")
         })?;
         // After a query that has a limit and other bounds, the window would lack rows.
         if !(wanted.first..=wanted.last).contains(&at) {
@@ -51,7 +51,7 @@ pub(super) fn window(json: &str, cursor: &str, wanted: Rows) -> Result<String, S
 
 fn cursor_of(row: &RawValue, cursor: &str) -> Option<i64> {
     let fields: HashMap<String, &RawValue> = serde_json::from_str(row.get()).ok()?;
-    fields.get(cursor)?.get().parse().ok().filter(|at: &i64| at.unsigned_abs() <= MAX_VERSION)
+    fields.get(cursor)?.get().parse().ok()
 }
 
 #[cfg(test)]

@@ -46,6 +46,9 @@ await run(10 * TIMEOUT, async () => {
       const seen = await (await open()).page.evaluate(sendIntegers, { ids: IDS, transport });
       for (const [where, ids] of Object.entries(seen)) assert.deepEqual(ids, IDS, `${where}, by ${transport}`);
     }
+    const windows = await (await open()).page.evaluate(pageThroughList);
+    const rows = [0n, 1n, 2n, 3n, 4n].map((offset) => IDS[2] + offset);
+    assert.deepEqual(windows, [rows.slice(3), rows.slice(1), rows, rows.slice(4)]);
     await checkGaps(await open());
     await checkUnload(await open(), door);
     await checkSavedCall(await open(), door);
@@ -95,6 +98,19 @@ async function sendIntegers({ ids, transport }) {
   seen.change = await changed;
   client.close();
   return seen;
+}
+
+/** Runs in the page. Returns the ids in the window of a long list, while that grows and shrinks. */
+async function pageThroughList() {
+  const client = Reflect.get(window, "connect")("/live");
+  const list = client.follow("/list", {}, { rows: 2 });
+  const windows = [];
+  for (const step of [() => list.ready, () => list.older(2), () => list.older(2), () => list.shrink(1)]) {
+    await step();
+    windows.push(list.state.map(({ id }) => id));
+  }
+  client.close();
+  return windows;
 }
 
 async function checkGaps({ page }) {

@@ -237,7 +237,7 @@ export class StateCopy {
     const isPage = !this.#isStale;
     const count = Math.max(this.wantedRows, this.missingRows);
     const rows = isPage
-      ? `,${start - 1},${count}`
+      ? `,${previousCursor(start)},${count}`
       : `${this.window.hasOlder ? start : ""},,${version < 0 ? this.#rows : WINDOW_ROWS}`;
     this.#load = {
       known: isPage || this.#staleness === "reset" ? "none" : version,
@@ -426,7 +426,7 @@ class RowWindow {
   /** @type {(rows: any, most: number) => any} Returns the newest rows that belong to the window. */
   trim(rows, most) {
     if (this.cursor === undefined) return rows;
-    if (rows.length > most) this.start = Math.max(this.start, rows[rows.length - most][this.cursor]);
+    if (rows.length > most) this.start = laterCursor(this.start, rows[rows.length - most][this.cursor]);
     const kept = rows.filter((/** @type {any} */ row) => !(row[this.cursor] < this.start));
     return kept.length === rows.length ? rows : kept;
   }
@@ -447,7 +447,7 @@ class RowWindow {
     const old = new Map(
       this.cursor === undefined ? [] : before.map((/** @type {any} */ row) => [row[this.cursor], row]),
     );
-    this.start = asked === this.start || cursor === undefined ? start : Math.max(start, this.start);
+    this.start = asked === this.start || cursor === undefined ? start : laterCursor(start, this.start);
     this.cursor = cursor;
     if (cursor === undefined) return state;
     return this.trim(
@@ -455,6 +455,16 @@ class RowWindow {
       WINDOW_ROWS,
     );
   }
+}
+
+/** @type {(one: any, other: any) => any} A cursor beyond 2^53 is a `BigInt`, which `Math.max` does not take. */
+function laterCursor(one, other) {
+  return one > other ? one : other;
+}
+
+/** @type {(cursor: number | bigint) => number | bigint} */
+function previousCursor(cursor) {
+  return typeof cursor === "bigint" ? cursor - BigInt(1) : cursor - 1;
 }
 
 /** The rows of a list that one follower wants. The window has those of all its followers. */
