@@ -37,7 +37,8 @@ const GUARD_LAPSES: Duration = Duration::from_secs(39);
 /// How long a guard's last "yes" stands while that guard cannot answer.
 const KEPT_FOR: Duration = Duration::from_mins(10);
 
-/// The same as for a guard. A sign-in that hangs times out within 15 minutes.
+/// When the sign-in runs again at the earliest, and over which time those runs are spread. Even one that hangs then
+/// times out within 15 minutes.
 const SIGN_IN_DUE: Duration = Duration::from_mins(13);
 const SIGN_IN_JITTER: Duration = Duration::from_secs(100);
 
@@ -77,7 +78,9 @@ impl Grants {
         for scope in [scope, Scope::Path, Scope::RawPath] {
             let Some(grant) = self.by_scope.get_mut(&scope) else { continue };
             worst = worst.max(grant.standing(now));
-            grant.is_in_use |= has_news && grant.checked_from() <= now;
+            if has_news && grant.activity == Activity::Quiet && grant.checked_from() <= now {
+                grant.activity = Activity::InUse;
+            }
             if has_news && grant.try_begin_renewal(now) {
                 due.push(*grant);
             }
@@ -88,7 +91,7 @@ impl Grants {
     /// Adds the grants to `due` that are renewed without waiting for news, if their time has come.
     pub(in crate::proto) fn check_eager(&mut self, due: &mut Vec<Grant>, now: Instant) {
         for grant in self.by_scope.values_mut() {
-            if (grant.scope.is_eager() || grant.is_in_use) && grant.try_begin_renewal(now) {
+            if grant.awaits_timer() && grant.try_begin_renewal(now) {
                 due.push(*grant);
             }
         }
@@ -108,10 +111,9 @@ impl Grants {
         self.first_check.is_some_and(|from| from <= now)
     }
 
-    /// Returns when the next grant becomes due, or an eager one that is overdue must be renewed.
+    /// Returns when the next grant becomes due, or one that is overdue must be renewed.
     pub(in crate::proto) fn next_due(&self, now: Instant) -> Option<Instant> {
-        let is_awaited =
-            |grant: &&Grant| now < grant.due() || grant.scope.is_eager() && !grant.is_being_renewed;
+        let is_awaited = |grant: &&Grant| now < grant.due() || grant.awaits_timer();
         self.by_scope.values().filter(is_awaited).map(Grant::due).min()
     }
 }
@@ -157,8 +159,15 @@ pub(crate) struct Grant {
     since: Instant,
     /// The share of the jitter, in 65,536ths.
     jitter: u16,
-    is_in_use: bool,
-    is_being_renewed: bool,
+    activity: Activity,
+}
+
+/// What has happened to a grant since its last run.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Activity {
+    Quiet,
+    InUse,
+    Renewing,
 }
 
 impl Grant {
@@ -172,8 +181,7 @@ impl Grant {
             confirmed: Some(asked_at),
             since: asked_at,
             jitter,
-            is_in_use: false,
-            is_being_renewed: false,
+            activity: Activity::Quiet,
         }
     }
 
@@ -210,7 +218,16 @@ impl Grant {
     }
 
     fn restarted(self, since: Instant) -> Self {
-        Self { since, is_in_use: false, is_being_renewed: false, ..self }
+        Self { since, activity: Activity::Quiet, ..self }
+    }
+
+    /// Returns whether a renewal begins as soon as the grant is due, without waiting for news.
+    fn awaits_timer(&self) -> bool {
+        match self.activity {
+            Activity::Quiet => self.scope.is_eager(),
+            Activity::InUse => true,
+            Activity::Renewing => false,
+        }
     }
 
     fn checked_from(&self) -> Instant {
@@ -240,14 +257,13 @@ impl Grant {
 
     /// Returns true if the grant is due, and no renewal has begun yet.
     fn try_begin_renewal(&mut self, now: Instant) -> bool {
-        if now < self.due() || self.is_being_renewed {
+        if now < self.due() || self.activity == Activity::Renewing {
             return false;
         }
         if self.lapses() <= now {
             self.confirmed = None;
         }
-        self.is_in_use = true; // So that the grant stays the same until its renewal ends.
-        self.is_being_renewed = true;
+        self.activity = Activity::Renewing;
         true
     }
 }
@@ -294,6 +310,7 @@ mod tests {
         let (mut grants, start) = granted(ROOM);
         let mut due = Vec::new();
         grants.check(ROOM, true, &mut due, start + 20 * SECOND);
+        assert!(grants.next_due(start + 36 * SECOND).is_some(), "a late timer must still run");
         grants.check_eager(&mut due, start + 36 * SECOND);
         assert!(due[0].kept(start + 36 * SECOND, None).is_some());
     }
