@@ -16,11 +16,10 @@ mod attachment_steps;
 #[cfg(feature = "control")]
 mod awaited;
 mod call_counts;
-mod catching_up;
 mod channel_kind;
 mod channel_news;
 mod cluster_view;
-mod conditions;
+mod condition;
 pub(crate) mod connection;
 mod cork;
 mod counters;
@@ -38,6 +37,7 @@ mod joining;
 mod lending;
 mod load;
 mod mailbox;
+mod members;
 mod missed_ends;
 mod presence;
 mod push_scope;
@@ -51,6 +51,7 @@ mod statistics;
 mod store_writer;
 mod sweeper;
 pub(crate) mod traces;
+mod waiting;
 mod warnings;
 mod watched_files;
 
@@ -81,7 +82,7 @@ use crate::{
         SubscriptionKey, Verdict, WatchKey,
     },
 };
-use catching_up::StartupWaiters;
+use condition::ConditionCopy;
 use connection::{ClientRequest, Connection, Transport};
 use counters::Samples;
 use deferred_work::Writer;
@@ -96,6 +97,7 @@ use statistics::Counters;
 pub(crate) use self::{
     application::{Application, BareSocketParts},
     call_counts::{CallTally, CallTotals},
+    condition::NotReady,
     fan_out::FanOutTarget,
     filters::{Filters, Named},
     gate::{
@@ -103,12 +105,13 @@ pub(crate) use self::{
         GatedMailbox, Granted, GuardedRoute, HeldPage, Intent, REUSED_FOR, RefusedClient,
         Requester, RouteGuards, UserKeys, Validity, Visit, counting_topics,
     },
-    joining::{JoinStatus, Unfit},
+    joining::JoinStatus,
     load::{Load, LoadFigures},
     mailbox::{
         AccessNews, BoundHandler, Call, EventReceivers, HandlerCall, HandlerFault, Handlers,
         IsIdle, Mailbox, MailboxFull, Order,
     },
+    members::{member_facts, redirect_close},
     missed_ends::MissedEnd,
     push_scope::{
         AnswerSlot, CurrentCall, PushScope, current_push, current_question, set_answered,
@@ -191,7 +194,7 @@ pub(crate) struct Hub {
     state: Mutex<LockedState>,
     lanes: deferred_work::AllLanes,
     direct_writes: DirectWrites,
-    changes: conditions::ChangeSignal,
+    changes: waiting::ChangeSignal,
     sweeper_wakeup: Notify,
     core_news: Notify,
     /// Notified when takeovers start waiting for the previous owners of their sessions.
@@ -203,7 +206,7 @@ pub(crate) struct Hub {
     /// Changed under the lock, and read without it.
     removals: Arc<gate::Removals>,
     join_status: Arc<JoinStatus>,
-    catching_up: StartupWaiters,
+    condition: ConditionCopy,
     warnings: Warnings,
     watched_files: WatchedFiles,
     public_urls: RwLock<PublicUrls>,
@@ -294,6 +297,7 @@ impl Hub {
         Self {
             id,
             tasks,
+            condition: ConditionCopy::new(&core, now),
             counters: Counters::default(),
             failed_calls: FailedCalls::default(),
             load: Load::new(),
@@ -331,7 +335,6 @@ impl Hub {
             gate: Gate::default(),
             removals,
             join_status: Arc::default(),
-            catching_up: StartupWaiters::default(),
             warnings: Default::default(),
             public_urls: RwLock::default(),
             writers: TaskTracker::new(),
@@ -346,6 +349,11 @@ impl Hub {
     /// Returns the id of this node.
     pub(crate) fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// Returns the status of this node's search for its cluster.
+    pub(crate) fn join_status(&self) -> &Arc<JoinStatus> {
+        &self.join_status
     }
 
     pub(crate) fn warnings(&self) -> &Warnings {

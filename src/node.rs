@@ -2,7 +2,6 @@
 
 #[cfg_attr(not(feature = "control"), allow(dead_code, reason = "only Tower Control writes to it"))]
 mod audit;
-mod behind;
 #[cfg(any(feature = "nats", feature = "redis"))]
 mod bridges;
 mod builder;
@@ -26,7 +25,6 @@ mod operations;
 mod operator_requests;
 #[cfg(feature = "sqlx-0_9")]
 mod postgres;
-mod redirect;
 #[cfg(feature = "socketio")]
 mod socketio;
 mod start_error;
@@ -57,7 +55,7 @@ use crate::{
     cluster::{Mesh, SeatDenial},
     hub::{Hub, InvalidPattern, StoreWriter},
     id::{InvalidTopicName, MessageId, NodeId},
-    proto::{Accounting, Close, CloseCode},
+    proto::{Accounting, Close, CloseCode, Impediment},
     server::{ConnectionLimit, Server, service::NodeService},
     store::{Recovered, StoreState},
 };
@@ -255,8 +253,8 @@ impl Node {
     /// # Readiness
     ///
     /// `/healthz` answers 503 while the node is joining, catching up, draining or stopping. It also does so if the
-    /// node has no licensed seat, too few peers for `Durability::Strict` or `keep_min_nodes`, or peers that ignore it. Otherwise, losing its peers does
-    /// not make a ready node unready. `OPTIONS /` gets the same answer, even over HTTP/1.0 and without a host.
+    /// node is in a [minority](Builder::allow_split_brain), has no licensed seat, too few peers for `Durability::Strict` or
+    /// `keep_min_nodes`, or peers that ignore it. `OPTIONS /` gets the same answer, even over HTTP/1.0 and without a host.
     ///
     /// A node that uses seeds, DNS, custom discovery or a backplane becomes ready once it has copied a peer's state.
     /// If no peer answers within 3 s, the node starts a new cluster, except in these cases:
@@ -331,13 +329,13 @@ impl Node {
         let steps = async {
             hub.end_attachments(&Close::new(CloseCode::GoingAway, "the node is shutting down"));
             // Exclusive subscriptions get no further message, but may finish the ones that they handle.
-            hub.with(|core, _| core.end_exclusives());
+            hub.set_impediment(Impediment::Closing, true);
             let step_end = clock::now() + SHUTDOWN_STEP;
             // Halfway through the wait for the clients' tasks, begin no more pushes. One that began later could
             // still be running when the session's next node begins it too.
             let stop_beginning_pushes = async {
                 tokio::time::sleep(SHUTDOWN_STEP / 2).await;
-                hub.with(|core, _| core.stop_beginning_pushes());
+                hub.set_impediment(Impediment::Stopping, true);
                 std::future::pending().await
             };
             tokio::select! {

@@ -26,6 +26,7 @@
 //!
 //! [`Position`], [`Op`], [`TopicLog`], [`SessionRecord`], [`Replica`], [`Core`]; then [`wire`].
 
+mod condition;
 mod core;
 #[cfg(any(test, feature = "client", feature = "sim"))]
 pub mod dice;
@@ -53,7 +54,11 @@ pub mod wire;
 #[cfg(feature = "node")]
 pub(crate) use self::core::BegunPush;
 #[cfg(feature = "node")]
-pub(crate) use self::core::MemberFacts;
+pub(crate) use condition::clocks::WrongClock;
+pub use condition::{
+    startup::{Search, Stage},
+    table::{Act, Impediment, Impediments},
+};
 pub use core::{Attached, Core, CoreEvent, Ended, MapRefused, Outputs, Push};
 pub use duties::{
     exclusives::{ExclusiveReader, LeaseState},
@@ -87,13 +92,14 @@ pub(crate) use membership::announcement::DatabaseAccess;
 pub use membership::{
     announcement::{Announcement, InvalidAnnouncement, MemberState},
     events::NodeEvent,
+    members::{MemberFacts, MemberRules},
+    records::MissingMember,
     roster::{Departure, Member, MemberEvent, Roster},
 };
 #[cfg(feature = "node")]
 pub(crate) use membership::{
     catalog::ChannelPart,
     public_urls::{ClientLocation, PublicUrls},
-    records::MissingMember,
 };
 pub use op::Op;
 #[cfg(any(feature = "nats", feature = "redis"))]
@@ -126,8 +132,6 @@ pub use readers::{
     subscriptions::{Reading, StartAt, SubscriptionKey},
 };
 pub use replica::{Change, Replica};
-#[cfg(feature = "node")]
-pub(crate) use replication::sync_state::startup::{Search, Stage};
 pub use replication::{
     doubts::Doubt,
     journal::{Tail, TailLimits},

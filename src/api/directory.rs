@@ -24,6 +24,7 @@ use crate::{
     base::Tasks,
     hub::{Allowed, Hub, PresenceSharing},
     id::{Principal, SessionId, TopicName},
+    proto::Act,
 };
 
 /// Finds the sessions and the nodes of the cluster.
@@ -73,7 +74,7 @@ impl ClusterLookup {
 
     /// Returns whether this node drains or shuts down.
     pub(crate) fn is_stopping(&self) -> bool {
-        self.hub.is_leaving(&self.clients)
+        !self.hub.may(Act::Stay)
     }
 }
 

@@ -194,6 +194,7 @@ impl Topic {
     pub(crate) async fn publish_reset(&self, version: u64) -> Result<Receipt, PublishError> {
         // A handler's second run may have written more since the first one has made the clients load.
         let reset = format!(r#"{{"version":{version},"reset":true}}"#);
+        self.hub.until_first_write().await;
         self.publish_as(Identity::Unique, Recipients::Everyone, reset.into())
     }
 
@@ -201,7 +202,7 @@ impl Topic {
     pub(crate) fn publish_committed(&self, version: u64, change: Result<Message, JsonError>) {
         let publish = |message| self.publish_for(Recipients::Everyone, message);
         match change.map_err(PublishError::from).and_then(publish) {
-            Ok(_) | Err(PublishError::ShuttingDown) => {}
+            Ok(_) | Err(PublishError::NotReady | PublishError::ShuttingDown) => {}
             Err(error) => {
                 self.hub.warnings().note(Incident::Change, self.name(), error);
                 let _ = publish(version_message(version).into()); // The check of versions remains.

@@ -82,6 +82,7 @@ impl Topic {
     /// ```
     #[doc(alias = "broadcast")]
     pub async fn publish(&self, message: impl Into<Message>) -> Result<Receipt, PublishError> {
+        self.hub.until_first_write().await;
         self.publish_for(Recipients::Everyone, message.into())
     }
 
@@ -99,6 +100,7 @@ impl Topic {
         sessions: impl IntoIterator<Item = SessionId>,
         message: impl Into<Message>,
     ) -> Result<Receipt, PublishError> {
+        self.hub.until_first_write().await;
         self.publish_for(Recipients::only(sessions), message.into())
     }
 
@@ -116,6 +118,7 @@ impl Topic {
         sessions: impl IntoIterator<Item = SessionId>,
         message: impl Into<Message>,
     ) -> Result<Receipt, PublishError> {
+        self.hub.until_first_write().await;
         self.publish_for(Recipients::except(sessions), message.into())
     }
 
@@ -154,6 +157,7 @@ impl Topic {
         key: &str,
         message: impl Into<Message>,
     ) -> Result<Receipt, PublishError> {
+        self.hub.until_first_write().await;
         self.publish_as(Identity::Key(key.parse()?), Recipients::Everyone, message.into())
     }
 
@@ -312,6 +316,7 @@ impl Topic {
         let message = self.filter(message)?;
         let key = (self.name(), name);
         check_no_transaction(TIMER_ADVICE)?;
+        self.hub.until_first_write().await;
         self.hub.refresh_wall_clock();
         let accepted =
             self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;
@@ -501,6 +506,12 @@ pub enum PublishError {
         "events whose names begin with `map:` come only from the channel's map: write to the map instead"
     )]
     MapEvent,
+    /// This node sees too few members of its cluster, or is catching up with it. Another node may take the message,
+    /// and so may this one later. A call whose handler returns this runs again on a node that is ready.
+    #[error(
+        "this node is cut off from most of its cluster, or is catching up with it: use another node, or try again later"
+    )]
+    NotReady,
     /// The session that the message was for has ended. Trying again does not help.
     #[error("this client has no open session: it ended, or the message was posted without one")]
     SessionOver,
@@ -545,6 +556,7 @@ impl From<Refused> for PublishError {
     fn from(refused: Refused) -> Self {
         match refused {
             Refused::Leaving => Self::ShuttingDown,
+            Refused::Stopped => Self::NotReady,
             Refused::NoRoom => Self::TooManyTopics,
             Refused::TooManyWaiting => Self::TooManyWaiting,
             Refused::TopicClosed => Self::TopicClosed,

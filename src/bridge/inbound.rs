@@ -210,8 +210,8 @@ fn possible_target_topics(template: &str, topics: &Topics) -> Vec<TopicName> {
 
 /// Returns whether a failed publish may succeed on a retry.
 fn is_transient(error: &PublishError) -> bool {
-    use PublishError::{ShuttingDown, TooManyTopics, TopicClosed};
-    matches!(error, ShuttingDown | TooManyTopics | TopicClosed)
+    use PublishError::{NotReady, ShuttingDown, TooManyTopics, TopicClosed};
+    matches!(error, NotReady | ShuttingDown | TooManyTopics | TopicClosed)
 }
 
 /// How many topics get a gap before the lock of the core is released.

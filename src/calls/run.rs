@@ -17,7 +17,7 @@ use crate::{
     base::{clock, logging::debug, without_data},
     hub::{Call, CurrentCall, PushScope},
     message::refusal::{Refusal, code},
-    proto::{BegunPush, CallError, Core, PushQueue},
+    proto::{Act, BegunPush, CallError, Core, PushQueue},
 };
 
 /// Why a run of a call has not succeeded.
@@ -76,9 +76,13 @@ impl Connection {
     /// once its client has left.
     pub(super) async fn run_unstored(&self, call: Call) -> Result<(), CallError> {
         self.ensure_ready_called().await?;
-        let is_waking = || self.hub().read(|core| core.is_waking(clock::now()));
-        if is_waking() {
-            Box::pin(self.hub().until(|| !is_waking())).await;
+        // A node that is about to leave waits for nothing. It refuses what the handler does.
+        let must_wait = || {
+            self.hub().read(|core| !core.may(Act::Accept, clock::now()))
+                && self.hub().may(Act::Record)
+        };
+        if must_wait() {
+            Box::pin(self.hub().until(|| !must_wait())).await;
         }
         let unwanted = match &call {
             Call::Asked(_, slot) if self.is_query(&call) => Some(slot.unwanted.clone()),
@@ -100,6 +104,12 @@ impl Connection {
             loop {
                 let result = match self.attempt(call).await {
                     Ok(()) => Ok(()),
+                    // The handler may have failed only because this node has stopped. The majority decides the call.
+                    Err(Halt::Failed(_))
+                        if call.stored().is_some() && !self.hub().may(Act::Request) =>
+                    {
+                        return None;
+                    }
                     Err(Halt::Failed(error)) => Err(error),
                     Err(Halt::Abandoned) => return None,
                 };
@@ -176,15 +186,15 @@ impl Connection {
         if self.directory().clients.until_cancelled(tokio::time::sleep(pause)).await.is_none() {
             return false;
         }
-        let is_unfit = self.hub().join_status().why_unfit().is_some();
+        let sends_clients_away = !self.hub().may(Act::Serve);
         self.hub().read(|core| {
             // If the other nodes took this node for dead during the pause, one of them has handled the push. And if
             // this node has sent the client away, a retry belongs to its next one.
             let is_here = |push: &BegunPush| {
                 core.replica().is_open_push(self.id(), &push.key)
-                    && !(is_unfit && core.replica().owner(self.id()) != Some(core.id()))
+                    && !(sends_clients_away && core.replica().owner(self.id()) != Some(core.id()))
             };
-            !core.is_below_minimum() && call.stored().is_none_or(is_here)
+            core.may(Act::Write, clock::now()) && call.stored().is_none_or(is_here)
         })
     }
 

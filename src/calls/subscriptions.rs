@@ -161,7 +161,7 @@ impl Connection {
         // This fails if the session has ended, or if its next node handles the request.
         let _ = hub.with(|core, now| {
             core.replica().session(id)?;
-            core.publish_because(&private, to, answer, Some(cause), now).ok()
+            core.publish_own(&private, to, answer, Some(cause), now).ok()
         });
         set_answered();
         hub.counters().answered();

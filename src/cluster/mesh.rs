@@ -102,6 +102,7 @@ pub(crate) struct MeshConfig {
     pub(crate) seeds_only: bool,
     pub(crate) min_nodes: usize,
     pub(crate) keeps_min_nodes: bool,
+    pub(crate) allows_split_brain: bool,
     pub(crate) forget_lost_after: Option<Duration>,
     pub(crate) security: Security,
     pub(crate) announcement: Announcement,

@@ -126,6 +126,8 @@ fn apply_to_mesh(variables: &Variables, mesh: &mut MeshConfig) -> Result<(), Sta
             nodes.ok_or_else(|| invalid("MIN_NODES", "expected a number from 1 to 255"))?.into();
     }
     mesh.keeps_min_nodes = variables.flag("KEEP_MIN_NODES")?.unwrap_or(mesh.keeps_min_nodes);
+    mesh.allows_split_brain =
+        variables.flag("ALLOW_SPLIT_BRAIN")?.unwrap_or(mesh.allows_split_brain);
     let seeds = variables.list("SEEDS", "a host or host:port", is_seed)?;
     let names = variables.list("DNS", "a name or name:port", is_seed)?;
     for (name, peers) in [("SEEDS", &seeds), ("DNS", &names)] {

@@ -29,6 +29,7 @@ const NAMES: &[&str] = &[
     "BACKPLANE",
     "MIN_NODES",
     "KEEP_MIN_NODES",
+    "ALLOW_SPLIT_BRAIN",
     "SECRET",
     "SECRET_FILE",
     "OTHER_SECRET",

@@ -8,8 +8,8 @@ use super::{Hub, LockedState};
 use crate::{
     id::SessionId,
     proto::{
-        AttachmentKey, Close, CloseCode, CloseReason, Core, Detachment, Ended, Presence,
-        SessionRecord,
+        AttachmentKey, Close, CloseCode, CloseReason, Core, Detachment, Ended, Impediment,
+        Presence, SessionRecord,
     },
 };
 
@@ -22,6 +22,7 @@ impl Hub {
     /// later call replaces `close`.
     pub(crate) fn refuse_new_clients(&self, close: Close) {
         self.locked(|state| state.shutdown_close = Some(close));
+        self.set_impediment(Impediment::Draining, true);
     }
 
     /// Returns the close that new clients receive, if the node refuses them.
@@ -90,6 +91,7 @@ impl Hub {
 
     /// Sends `close` to every client, and to those that connect later, so that they go to other nodes.
     pub(crate) fn end_attachments(&self, close: &Close) {
+        self.set_impediment(Impediment::Draining, true);
         let wakers = self.locked(|state| state.end_attachments(close));
         for waker in wakers {
             waker.wake();

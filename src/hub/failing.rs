@@ -66,9 +66,13 @@ impl Hub {
         state.now = began;
         let done = catch_unwind(AssertUnwindSafe(|| act(&mut state)));
         self.load.add_hold(clock::now().saturating_duration_since(began));
-        if let Err(panic) = &done {
-            let (wakers, waiting) = state.replace_core();
-            drop(state);
+        let replaced = done.as_ref().err().map(|panic| (panic, state.replace_core()));
+        let has_new_condition = self.condition.update(&state.core);
+        drop(state);
+        if has_new_condition {
+            self.condition.notify();
+        }
+        if let Some((panic, (wakers, waiting))) = replaced {
             self.tasks.fail("core", message_of(&**panic));
             drop(waiting);
             for waker in wakers {

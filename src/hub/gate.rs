@@ -379,7 +379,7 @@ impl Gate {
         intent: Intent,
     ) -> Result<AccessPermit, Denial> {
         hub.load().wait_for_capacity().await;
-        if let Some(why) = hub.until_ready(CATCH_UP_TIMEOUT).await {
+        if let Some(why) = hub.until_admitting(CATCH_UP_TIMEOUT).await {
             return Err(Denial::of_catching_up(why)); // No refusal of this client.
         }
         let route = routes.route_of(topic);

@@ -7,11 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard, RwLock};
-use tokio::sync::Notify;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Links, Reachability};
-use crate::proto::{SmallMap, wire::Refusal};
+use crate::proto::wire::Refusal;
 
 /// How long a node that has met nobody waits for answers, before it takes itself for the first one.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
@@ -29,23 +28,8 @@ pub(crate) struct JoinStatus {
     /// How many peers the node must have at one time. Zero once it has had them.
     wanted_peers: AtomicUsize,
     reachability: Mutex<Reachability>,
-    /// Why the node sends its clients away, with a text for each reason. Unlike the rest, these can come back.
-    unfit: RwLock<SmallMap<Unfit, String>>,
-    unfit_changed: Notify,
     /// The database of the application, if it is known. A peer with another one is refused.
     database: Mutex<Option<String>>,
-}
-
-/// A reason why a node that has joined sends its clients to other nodes.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Unfit {
-    NoSeat,
-    TooFewNodes,
-    /// It has returned to the cluster, and a peer is far ahead of it.
-    Behind,
-    /// Its peers have the database, and it does not.
-    #[cfg(feature = "sqlx-0_9")]
-    NoDatabase,
 }
 
 #[derive(Debug)]
@@ -148,36 +132,6 @@ impl JoinStatus {
             self.wanted_peers.store(0, Ordering::Relaxed);
         }
         self.reachability().handle_links(links, now);
-    }
-
-    /// Sets the text of a reason that holds, or ends that reason.
-    pub(crate) fn set_unfit(&self, reason: Unfit, why: Option<String>) {
-        let mut unfit = self.unfit.write();
-        match why {
-            Some(why) => unfit.insert(reason, why),
-            None => unfit.remove(&reason),
-        };
-        self.unfit_changed.notify_waiters();
-    }
-
-    pub(crate) fn is_unfit_for(&self, reason: Unfit) -> bool {
-        self.unfit.read().contains_key(&reason)
-    }
-
-    /// Waits until this node sends its clients to other nodes.
-    pub(crate) async fn until_unfit(&self) {
-        loop {
-            let changed = self.unfit_changed.notified();
-            if self.why_unfit().is_some() {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    /// Returns why a node that has joined sends its clients to other nodes, if it does.
-    pub(crate) fn why_unfit(&self) -> Option<String> {
-        self.unfit.read().values().next().cloned()
     }
 
     /// Returns whether the node has yet to meet its cluster, or as many nodes as that must have.

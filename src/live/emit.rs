@@ -34,6 +34,7 @@ impl Topic {
     ///
     /// Dropping the future before it is ready means that nothing was sent.
     pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
+        self.hub.until_first_write().await;
         self.emit_to(Recipients::Everyone, event, data)
     }
 
@@ -56,6 +57,7 @@ impl Topic {
         event: Event<T>,
         data: T,
     ) -> Result<(), PublishError> {
+        self.hub.until_first_write().await;
         self.emit_once_to(None, &key.to_string(), event, data)
     }
 
@@ -75,7 +77,7 @@ impl Topic {
         event: Event<T>,
         data: T,
     ) -> Result<(), PublishError> {
-        self.publish_for(Recipients::Everyone, event.change(version, data)?).map(drop)
+        self.publish(event.change(version, data)?).await.map(drop)
     }
 
     /// Sends an event with a key to one session, or else to all.

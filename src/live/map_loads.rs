@@ -6,9 +6,9 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 
 use crate::{
-    api::{directory::LateCluster, handler::HandlerError, topic::Topic},
+    api::{directory::LateCluster, handler::HandlerError},
     hub::shared_state::{Loaded, Loader},
-    proto::{Close, FailedCall, wire::maps::Checksum},
+    proto::{Close, FailedCall, MapCopy, wire::maps::Checksum},
 };
 
 /// The size limit of a load. It leaves room for a map that several nodes have filled at once, each up to its limit.
@@ -28,14 +28,12 @@ pub(super) fn loader(cluster: LateCluster) -> Loader {
         let cluster = cluster.clone();
         Box::pin(async move {
             let topic = cluster.get().map_err(HandlerError::from)?.topic(access.topic())?;
-            topic.hub.until_caught_up().await;
-            Ok(load(&topic)?)
+            Ok(load(&topic.copy_of_map().await.map_err(HandlerError::from)?)?)
         })
     })
 }
 
-fn load(topic: &Topic) -> Result<Loaded, HandlerError> {
-    let copy = topic.copy_of_map();
+fn load(copy: &MapCopy) -> Result<Loaded, HandlerError> {
     let mut checksum = Checksum::default();
     let mut state = BTreeMap::new();
     let mut orders = BTreeMap::new();

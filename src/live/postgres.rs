@@ -69,8 +69,9 @@ use super::{
 use crate::{
     api::handler::{ErrorOrigin, SqlFault},
     base::{Tasks, clock},
-    hub::{CurrentCall, Incident, Unfit, Warnings},
+    hub::{CurrentCall, Incident, Warnings},
     id::TopicName,
+    proto::Act,
 };
 
 /// After how long without any answer of the database a run is given up, if a peer has the database or
@@ -196,7 +197,7 @@ impl Database {
             if let Ok(result) = timeout(CHECK_MOVED_EVERY, running.as_mut()).await {
                 return result;
             }
-            if hub.join_status().is_unfit_for(Unfit::NoDatabase) && CurrentCall::has_moved(hub) {
+            if hub.impediments().yields(Act::Own) && CurrentCall::has_moved(hub) {
                 return Err(Retry::because("another node is nearer to the database").into());
             }
         }

@@ -25,7 +25,7 @@ use crate::{
     cluster::AskError,
     id::NodeId,
     node::operator_requests::OperatorRequest,
-    proto::{LeaseState, MemberState, SmallMap},
+    proto::{Act, LeaseState, MemberState, SmallMap},
     report::BridgeReport,
 };
 
@@ -210,6 +210,7 @@ impl BridgeRunner {
         let runs_here_now = self.task.is_chosen();
         // A broker may drop what nobody reads, so the last holder keeps running until there is a next one.
         let keeps_running = runs_here_now
+            && hub.may(Act::KeepJob)
             && hub.read(|core| core.view().node_of_job(&name)).is_none_or(|id| id == node.id());
         let runs = (self.has_lease || keeps_running) && reports.peer_running(&self.task).is_none();
         if runs != self.task.is_chosen() {

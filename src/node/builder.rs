@@ -421,7 +421,7 @@ impl Builder {
         let member_settings = MemberSettings::of(&self.mesh);
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         if let Some(store) = store {
-            store.begin(&hub, mesh.addr(), &span)?;
+            store.begin(&hub, &mesh, &span)?;
         }
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
@@ -471,6 +471,7 @@ impl Builder {
 
 /// Starts the tasks that answer peers, and that look after licences and members.
 fn start_services(node: &Node, license_file: Option<PathBuf>, span: &Span) {
+    node.inner.hub.tasks().spawn(span.clone(), node.inner.hub.begin_start());
     node.start_answering_peers();
     node.start_license_tasks(license_file, span);
     node.start_watching_members(span.clone());

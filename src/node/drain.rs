@@ -12,12 +12,12 @@ use scopeguard::ScopeGuard;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tracing::{Span, error, info, warn};
 
-use super::{Inner, Node, SHUTDOWN_STEP, redirect};
+use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
     base::{Failure, Tasks, clock, logging, system::process::StopSignals},
     cluster::LONGEST_HAND_OVER,
-    hub::HANDLER_TIME_LIMIT,
-    proto::{Close, Core, MemberState, Pace, Roster, wire::channels::Envelope},
+    hub::{HANDLER_TIME_LIMIT, redirect_close},
+    proto::{Core, Impediment, MemberState, Pace, Roster, wire::channels::Envelope},
 };
 
 /// How long a drain waits for nodes that have just joined to announce their public URL.
@@ -43,6 +43,8 @@ const MAX_FINISH_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 /// How long a drain waits for the responses of the last handlers to be written.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+
+const DRAINING: &str = "this node is draining: connect to another node";
 
 /// For how many topics a shutdown logs the pushes that it strands.
 const MAX_LOGGED_TOPICS: usize = 16;
@@ -139,10 +141,8 @@ impl Node {
         };
         // A node that has just joined may not have announced yet where clients reach it.
         let _ = timeout(ANNOUNCEMENT_TIMEOUT, roster.wait_for(all_announced)).await;
-        hub.refuse_new_clients(redirect_close(&roster.borrow(), 0));
+        hub.refuse_new_clients(redirect_close(&roster.borrow(), 0, DRAINING));
         connection_limit.leave(); // Each connection now closes after its next response.
-        #[cfg(feature = "grpc")]
-        self.inner.grpc.set_serving(false).await;
         let began = clock::now();
         self.await_successor(drain_time_budget(pace)).await;
         self.await_host(host_deadline).await; // The successor may have just started.
@@ -162,7 +162,7 @@ impl Node {
         );
         for (number, client) in clients.into_iter().enumerate() {
             sleep_until((began + pace.turn(number, total)).into()).await;
-            let close = redirect_close(&roster.borrow(), number);
+            let close = redirect_close(&roster.borrow(), number, DRAINING);
             hub.refuse_new_clients(close.clone());
             hub.send_away(client, close);
         }
@@ -239,7 +239,7 @@ impl Node {
             }
         };
         let _ = timeout_at((end - MIN_FINISH_TIMEOUT).into(), until_idle()).await;
-        hub.with(|core, _| core.stop_beginning_pushes());
+        hub.set_impediment(Impediment::Stopping, true);
         let _ = timeout_at(end.into(), until_idle()).await; // The shutdown warns of what is left.
     }
 
@@ -334,14 +334,6 @@ fn pace_after(pace: Pace, waited: Duration) -> Pace {
         Pace::Within(time) => Pace::Within(time.saturating_sub(waited)),
         _ => pace,
     }
-}
-
-/// Returns the close frame that redirects client `number`. Its target rotates through the active nodes that
-/// have a public URL.
-fn redirect_close(roster: &Roster, number: usize) -> Close {
-    let is_host = |member: &&crate::Member| !member.this && member.state() == MemberState::Active;
-    let hosts = roster.members().iter().filter(is_host);
-    redirect::close_for(number, hosts, "this node is draining: connect to another node")
 }
 
 /// How long a node that has failed waits for its connections and its store to be closed.

@@ -20,7 +20,7 @@ impl Node {
     /// The chosen node calls `job` with an [epoch](crate::Subscription::epoch), and runs the future. If that node dies,
     /// another one begins about two seconds later. If it was replaced, it drops the future and waits for its next turn.
     /// A node that stood still does not run the future until it knows, unless its monotonic clock stood still too.
-    /// During a partition, each side runs the job.
+    /// A [minority](crate::Builder::allow_split_brain) drops the job within seconds. In a partition of two nodes, each runs it.
     ///
     /// Returns the job's output, and lets another node begin. Returns `None` once the node has been shut down.
     ///

@@ -14,10 +14,7 @@ use std::{
 };
 
 use futures_core::Stream;
-use tokio::{
-    sync::watch,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::{CancellationToken, ReusableBoxFuture};
 use tracing::{Span, info, warn};
 
@@ -26,17 +23,13 @@ use super::{Node, StartError};
 use crate::{
     base::Tasks,
     cluster::{SeatDenial, SeatStatus},
-    hub::Unfit,
     license::{IfFull, License},
-    proto::{Close, CloseCode, MemberState, Pace, Roster, licensing::MARGIN},
+    proto::{MemberState, Pace, Roster, licensing::MARGIN},
     report::LicensingReport,
 };
 
 /// How long a start waits for a node that looks for its cluster. The first node of a cluster needs three seconds.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// How often a node without a seat sends away the clients that were connecting when it lost the seat.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Returns the licence that is in force for this node: see [`Builder::license`](crate::Builder::license). `None`
@@ -130,7 +123,6 @@ impl Node {
                 biased;
                 () = self.inner.hub.tasks().cancelled() => return,
                 _ = seat_statuses.changed() => seat_status = seat_statuses.borrow_and_update().clone(),
-                () = sleep(SWEEP_EVERY), if seat_status != SeatStatus::Granted => {}
             }
         };
         let reason = denied.reason.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
@@ -139,30 +131,21 @@ impl Node {
         self.drain(Pace::Within(MARGIN)).await;
     }
 
-    /// Accepts clients or sends them away, according to the seat status, and announces the member state. Does nothing
+    /// Tells the core whether this node has a seat, and announces the member state. Does nothing
     /// during a drain.
     async fn apply_seat_status(&self, seat_status: &SeatStatus) {
-        let hub = &self.inner.hub;
         let obstacle = seat_status.obstacle();
         let state = if obstacle.is_some() { MemberState::Joining } else { MemberState::Active };
         if self.inner.mesh.announcement().state == MemberState::Draining {
             return;
         }
-        hub.join_status().set_unfit(Unfit::NoSeat, obstacle);
-        if state == MemberState::Joining {
-            let close = Close::new(CloseCode::GoingAway, "this node has no licensed seat");
-            for client in hub.attachments() {
-                hub.send_away(client, close.clone());
-            }
-        }
+        self.inner.hub.set_seat_obstacle(obstacle);
         let announcing = self.inner.mesh.announce(|own| {
             if own.state != MemberState::Draining {
                 own.state = state;
             }
         });
         announcing.await;
-        #[cfg(feature = "grpc")]
-        super::startup::update_grpc_health(self).await;
     }
 
     /// Waits until another node serves, if one is about to take the seat of this draining node. `patience` is the

@@ -1,27 +1,18 @@
-//! The members that a node remembers: who is missing, and what the node does below a lasting minimum.
+//! The members that a node remembers: who is missing, what the others must know of this one, and the warnings.
 
-use std::{
-    sync::{Arc, Weak},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use tokio::time::{sleep, timeout};
-use tracing::{Span, info};
+use tracing::Span;
 
 use super::{Inner, Node, inspect::calendar};
 use crate::{
     base::clock,
-    cluster::{MeshConfig, SeatStatus},
-    hub::{Hub, Unfit},
+    cluster::{Mesh, MeshConfig, SeatStatus},
+    hub::Hub,
     id::NodeId,
-    proto::{Close, CloseCode, MemberFacts, MissingMember, Roster},
+    proto::{Core, Impediment, MemberRules, MissingMember, WrongClock},
     report::MissingMemberReport,
 };
-
-const CHECK_EVERY: Duration = Duration::from_millis(200);
-
-/// How long a node waits for its links to all live members, before it writes its record without them.
-const LINKS_WITHIN: Duration = Duration::from_secs(15);
 
 /// How long a member is missing, or work is held back, before the node warns. A restart takes less.
 const WARN_AFTER: Duration = Duration::from_secs(10);
@@ -30,25 +21,25 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 const MAX_LISTED: usize = 5;
 
 /// The kinds of the warnings about members.
-pub(super) const WARNINGS: [&str; 3] = ["missing", "held", "minimum"];
+pub(super) const WARNINGS: [&str; 5] = ["missing", "held", "minority", "minimum", "clock"];
 
 /// The settings that concern members.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MemberSettings {
-    /// The number of nodes below which this one does not work. 0 if there is none.
-    pub(super) kept_nodes: usize,
-    forget_lost_after: Option<Duration>,
-    /// True if the node looks for peers only on its own machine, where a developer kills nodes all day.
+    pub(super) rules: MemberRules,
+    /// True if the node looks for peers only on its own machine. No partition divides those, and a developer kills them
+    /// all day.
     is_local: bool,
 }
 
 impl MemberSettings {
     pub(super) fn of(mesh: &MeshConfig) -> Self {
-        Self {
+        let rules = MemberRules {
             kept_nodes: if mesh.keeps_min_nodes { mesh.min_nodes } else { 0 },
+            allows_split_brain: mesh.allows_split_brain || mesh.is_local(),
             forget_lost_after: mesh.forget_lost_after,
-            is_local: mesh.is_local(),
-        }
+        };
+        Self { rules, is_local: mesh.is_local() }
     }
 }
 
@@ -80,78 +71,42 @@ impl Node {
     /// Makes all nodes forget a [missing member](Self::missing_members) that will not return. Returns false, and changes
     /// nothing, if `id` names none.
     ///
-    /// No node waits for that member's store any more. If the member does return, it joins again.
+    /// It no longer counts for a majority, and no node waits for its store. If the member does return, it joins again.
     pub fn dismiss_member(&self, id: NodeId) -> bool {
         self.inner.hub.with(|core, now| core.try_dismiss_member(id, now))
     }
 
-    /// Starts the task that keeps the records of members true, and the minimum.
+    /// Starts the task that keeps the records of members true, and reports this node's impediments to others.
     pub(super) fn start_watching_members(&self, span: Span) {
-        let watching = watch(Arc::downgrade(&self.inner));
-        let tasks = self.inner.hub.tasks().clone();
+        let node = self.clone();
         self.inner.hub.tasks().spawn(span, async move {
-            tasks.until_cancelled(watching).await;
+            let Inner { hub, mesh, .. } = &*node.inner;
+            let watching = hub.watch_members(mesh.roster(), || is_admitted(mesh));
+            hub.tasks()
+                .until_cancelled(async { tokio::join!(watching, node.report_impediments()) })
+                .await;
         });
     }
 
-    fn member_facts(&self, roster: &Roster) -> MemberFacts {
-        let mesh = &self.inner.mesh;
-        let seat = mesh.enforcer().map(|enforcer| enforcer.lock().seat_status().borrow().clone());
-        MemberFacts {
-            addr: mesh.addr(),
-            live_addrs: roster.members().iter().map(|member| member.addr).collect(),
-            is_admitted: matches!(seat, None | Some(SeatStatus::Granted | SeatStatus::Standby(_))),
-            is_link_overdue: clock::now() >= self.inner.started_at + LINKS_WITHIN,
-            forget_lost_after: self.inner.member_settings.forget_lost_after,
-        }
-    }
-
-    /// Sends the clients away while the node sees fewer nodes than it must keep.
-    async fn keep_minimum(&self, was_below: &mut bool) {
-        const WHY: &str = "this node sees fewer nodes than `min_nodes`";
-        let hub = &self.inner.hub;
-        // Until a node has first had its minimum, it is not ready anyway.
-        let is_below =
-            !hub.join_status().is_too_small() && hub.read(|core| core.is_below_minimum());
-        if std::mem::replace(was_below, is_below) != is_below {
-            hub.join_status().set_unfit(Unfit::TooFewNodes, is_below.then(|| WHY.to_owned()));
-            if is_below {
-                info!("{WHY}: sending its clients away");
-            } else {
-                info!("this node sees enough nodes again");
-            }
+    /// Passes each change of this node's impediments to its peers, and to gRPC's health service.
+    async fn report_impediments(&self) {
+        let Inner { hub, mesh, .. } = &*self.inner;
+        while !hub.tasks().is_cancelled() {
+            let impediments = hub.impediments();
             #[cfg(feature = "grpc")]
-            super::startup::update_grpc_health(self).await;
-        }
-        if is_below {
-            for client in hub.attachments() {
-                hub.send_away(client, Close::new(CloseCode::GoingAway, WHY));
+            self.inner.grpc.set_serving(impediments.allows(crate::proto::Act::Ready)).await;
+            if mesh.announcement().impediments != impediments.announced() {
+                mesh.announce(|own| own.impediments = impediments.announced()).await;
             }
+            hub.until_impediments(|changed| changed != impediments).await;
         }
     }
 }
 
-/// Checks the members after each change of the roster, and periodically unless the node has never had a peer.
-async fn watch(inner: Weak<Inner>) {
-    let Some(mut rosters) = inner.upgrade().map(|inner| inner.mesh.roster()) else { return };
-    let mut was_below = false;
-    while let Some(inner) = inner.upgrade() {
-        let node = Node { inner };
-        let roster = rosters.borrow_and_update().clone();
-        let facts = node.member_facts(&roster);
-        let has_members = node.inner.hub.with(|core, now| {
-            core.check_members(&facts, now);
-            core.has_members()
-        });
-        node.keep_minimum(&mut was_below).await;
-        node.yield_while_behind(&roster).await;
-        drop(node);
-        let is_lone = !has_members && roster.members().len() == 1;
-        let pause = if is_lone { Duration::MAX } else { CHECK_EVERY };
-        if let Ok(Err(_)) = timeout(pause, rosters.changed()).await {
-            sleep(pause).await; // The mesh has ended, and the node is about to.
-        }
-    }
+/// Returns false while the licence may still refuse a node.
+pub(super) fn is_admitted(mesh: &Mesh) -> bool {
+    let seat = mesh.enforcer().map(|enforcer| enforcer.lock().seat_status().borrow().clone());
+    matches!(seat, None | Some(SeatStatus::Granted | SeatStatus::Standby(_)))
 }
 
 /// Returns the kind and the text of each current warning about members.
@@ -160,38 +115,54 @@ pub(super) fn warnings(
     settings: MemberSettings,
     now: Instant,
 ) -> impl Iterator<Item = (&'static str, String)> {
-    let (missing, held_since, is_below, session_time) = hub.read(|core| {
-        let session_time = core.limits().session_kept;
-        (
-            core.missing_members(now),
-            core.holds_work_since(now),
-            core.is_below_minimum(),
-            session_time,
-        )
-    });
     let is_lasting = |since: Instant| now >= since + WARN_AFTER;
-    let lasting: Vec<_> = missing.iter().filter(|member| is_lasting(member.since)).collect();
-    let missing = (!lasting.is_empty() && !settings.is_local).then(|| missing_warning(&lasting));
-    let held = held_since.is_some_and(is_lasting).then(|| {
+    let mut missing = hub.read(|core| core.missing_members(now));
+    missing.retain(|member| is_lasting(member.since) && !settings.is_local);
+    let missing = (!missing.is_empty()).then(|| missing_warning(&missing));
+    let held = hub.read(|core| core.holds_work_since(now)).is_some_and(is_lasting).then(|| {
+        let session_time = hub.read(|core| core.limits().session_kept);
         format!(
             "a store may be outdated, so its open calls, jobs and timers wait until more than half of its members are \
              back: start the missing nodes, or dismiss them. After a dismissal or {session_time:?}, those calls \
              are dropped, and a timer that has fired elsewhere may fire again"
         )
     });
-    let minimum = (is_below && hub.join_status().is_unfit_for(Unfit::TooFewNodes)).then(|| {
+    let minority = hub.impediments().contains(Impediment::Minority).then(|| {
+        let (present, total) = hub.read(Core::headcount);
         format!(
-            "this node sees fewer than {} nodes, so it serves no client and begins no call, job or timer: start the \
-             missing nodes, or repair the network between them",
-            settings.kept_nodes
+            "this node sees {present} of {total} members, so it serves no client and takes no call, event, write or job: \
+             start the missing nodes, or repair the network to them. If they are gone for good, start new nodes, dismiss \
+             them in the console or with `exosphere dismiss`, or run this node with `EXOSPHERE_ALLOW_SPLIT_BRAIN=true` \
+             (`Builder::allow_split_brain`)"
         )
     });
-    let all = WARNINGS.into_iter().zip([missing, held, minimum]);
+    let minimum = hub.impediments().contains(Impediment::TooFew).then(|| {
+        format!(
+            "this node sees fewer than {} nodes, so it serves no client and takes no call, event, write or job: start \
+             the missing nodes, or repair the network between them",
+            settings.rules.kept_nodes
+        )
+    });
+    let clocks = hub.read(|core| core.wrong_clocks(now));
+    let clock = (!clocks.is_empty()).then(|| clock_warning(&clocks));
+    let all = WARNINGS.into_iter().zip([missing, held, minority, minimum, clock]);
     all.filter_map(|(kind, text)| Some((kind, text?)))
 }
 
-fn missing_warning(missing: &[&MissingMember]) -> String {
-    let describe = |member: &&MissingMember| format!("{} at {}", member.id.short(), member.address);
+fn clock_warning(clocks: &[WrongClock]) -> String {
+    let describe = |clock: &WrongClock| {
+        let direction = if clock.is_ahead { "ahead of" } else { "behind" };
+        let seconds = clock.by.as_secs_f64().round();
+        format!("the clock of node {} is {seconds} s {direction} the others", clock.node.short())
+    };
+    let listed = Vec::from_iter(clocks.iter().take(MAX_LISTED).map(describe)).join(", and ");
+    format!(
+        "{listed}: set the time there, for example with NTP. Until then, nodes with a right clock do its jobs and timers"
+    )
+}
+
+fn missing_warning(missing: &[MissingMember]) -> String {
+    let describe = |member: &MissingMember| format!("{} at {}", member.id.short(), member.address);
     let listed = Vec::from_iter(missing.iter().take(MAX_LISTED).map(describe)).join(", ");
     let advice = "If it is gone for good, dismiss it in the console, or with `exosphere dismiss`";
     match missing.len() {

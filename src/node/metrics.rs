@@ -11,7 +11,7 @@ use super::{Node, statistics::transport_name, warnings};
 use crate::{
     api::directory::CallCount,
     hub::{CallTotals, LoadFigures, Statistics, Times},
-    proto::{Audience, Dropped, Tally},
+    proto::{Act, Audience, Dropped, Tally},
     report::{LicensingReport, LinkReport, NodeReport, RefusalCount, detachment_name},
 };
 
@@ -32,7 +32,7 @@ impl Node {
             "What the node has given up, dropped or refused, by the kind of its warning.",
         )
         .by("kind", self.inner.hub.warnings().totals());
-        let is_ready = self.inner.hub.why_unready(&self.inner.clients).is_none();
+        let is_ready = self.inner.hub.may(Act::Ready);
         page.gauge("ready", "Whether the node passes its health check.").value(u8::from(is_ready));
         self.write_members(&mut page, report.licensing.as_ref());
         self.write_messages(&mut page);

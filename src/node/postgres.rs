@@ -1,20 +1,20 @@
-//! Runs the relay of an application's database as a job of the cluster, and gives the work of a node that alone lacks
-//! the database to its peers: its clients, the calls of those that have left, and the relay.
+//! Runs the relay of an application's database as a job of the cluster, and notices when this node alone lacks the
+//! database. It then leaves to its peers its clients, the calls of those that have left, its jobs and the relay.
 
 use std::{
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
-use tokio::{sync::watch, task::yield_now, time::sleep};
-use tracing::{Span, info, warn};
+use tokio::time::sleep;
+use tracing::Span;
 
-use super::{Inner, Node, jobs, redirect};
+use super::{Inner, Node, jobs};
 use crate::{
     base::clock,
-    hub::{Hub, Unfit},
+    hub::Hub,
     live::postgres::{Database, Relay},
-    proto::{Close, DatabaseAccess, MemberState, Roster},
+    proto::{DatabaseAccess, Impediment},
 };
 
 /// All versions must use this name.
@@ -31,9 +31,8 @@ impl Node {
         let inner = Arc::downgrade(&self.inner);
         let tasks = self.inner.hub.tasks();
         tasks.spawn(Span::current(), async move {
-            let (is_lost, until_lost) = watch::channel(false);
-            let relaying = offer_relay(&hub, &relay, until_lost);
-            let watching = keep_checking(inner, &database, is_lost);
+            let relaying = offer_relay(&hub, &relay);
+            let watching = keep_checking(inner, &database);
             let maintaining = database.maintain(hub.tasks());
             let interrupting = async {
                 loop {
@@ -47,7 +46,7 @@ impl Node {
         });
     }
 
-    /// Tells operators and peers how the database is, and sends the clients away while that is due.
+    /// Tells operators, peers and the core how the database is.
     async fn check_database(&self, database: &Database, outage: &mut OwnOutage) {
         let Inner { hub, mesh, .. } = &*self.inner;
         let now = clock::now();
@@ -55,7 +54,6 @@ impl Node {
         let lacking = database.why_lacking(roster.has_peer_near_database(), now);
         let peer_has_database = roster.peers_with_database().next().is_some();
         database.warn(hub.warnings(), peer_has_database, now);
-        let was_lasting = outage.is_lasting();
         outage.handle_check(lacking.is_some() && peer_has_database, now);
         database.set_left_to_peers(outage.is_lasting());
         hub.join_status().set_database(database.identity());
@@ -68,74 +66,26 @@ impl Node {
         if mesh.announcement().database != access {
             mesh.announce(|own| own.database = access).await;
         }
-        if lacking.is_none() && mesh.announcement().state == MemberState::Active {
-            adopt_stranded_calls(hub, &roster).await;
-        }
-
-        if outage.is_lasting() != was_lasting {
-            // Anybody can read this in the health check, so it does not quote the error.
-            let why = "other nodes reach the database, and this one cannot, or only slowly";
-            let lasting = outage.is_lasting().then(|| why.to_owned());
-            hub.join_status().set_unfit(Unfit::NoDatabase, lasting);
-            if outage.is_lasting() {
-                warn!(error = lacking, "{why}: sending its clients away");
-            } else {
-                info!("this node accepts clients again");
-            }
-            #[cfg(feature = "grpc")]
-            super::startup::update_grpc_health(self).await;
-        }
+        hub.set_impediment(Impediment::NoDatabase, outage.is_lasting());
         if outage.is_lasting() {
             hub.gate().channel_guards.interrupt();
-            for (number, client) in hub.attachments().into_iter().enumerate() {
-                hub.send_away(client, redirect_close(&roster, number));
-            }
         }
     }
 }
 
-async fn keep_checking(inner: Weak<Inner>, database: &Database, is_lost: watch::Sender<bool>) {
+async fn keep_checking(inner: Weak<Inner>, database: &Database) {
     let mut outage = OwnOutage::default();
     while let Some(inner) = inner.upgrade() {
         Node { inner }.check_database(database, &mut outage).await;
-        is_lost.send_replace(outage.is_lasting());
         sleep(CHECK_EVERY).await;
     }
 }
 
-/// Offers this node as the relay whenever it can read, unless it has lost the database while a peer has it.
-async fn offer_relay(hub: &Arc<Hub>, relay: &Relay, mut is_lost: watch::Receiver<bool>) {
-    while is_lost.wait_for(|is_lost| !is_lost).await.is_ok() {
-        let until_lost = async { _ = is_lost.wait_for(|is_lost| *is_lost).await };
-        let failed = tokio::select! {
-            biased;
-            ended = jobs::run(hub, JOB, |_| relay.run()) => ended,
-            () = until_lost => continue,
-        };
-        if failed.is_none() {
-            return;
-        }
+/// Offers this node as the relay whenever it can read.
+async fn offer_relay(hub: &Arc<Hub>, relay: &Relay) {
+    while jobs::run(hub, JOB, |_| relay.run()).await.is_some() {
         relay.recover().await;
     }
-}
-
-/// Takes over the calls that clients have left on nodes without a database, unless a node with a lower id can.
-async fn adopt_stranded_calls(hub: &Hub, roster: &Roster) {
-    let owners = Vec::from_iter(roster.peers_that_lost_database().map(|member| member.id));
-    if owners.is_empty() || roster.peers_with_database().any(|member| member.id < hub.id()) {
-        return;
-    }
-    let mut after = None;
-    while let Some(last) = hub.with(|core, now| core.adopt_stranded_pushes(&owners, after, now)) {
-        after = Some(last);
-        yield_now().await;
-    }
-}
-
-/// Returns the close frame for client `number`. Its target rotates through the nodes that have the database.
-fn redirect_close(roster: &Roster, number: usize) -> Close {
-    let reason = "this node has no database: connect to another node";
-    redirect::close_for(number, roster.peers_with_database(), reason)
 }
 
 /// The time for which a node has lacked the database while a peer had it.

@@ -2,7 +2,6 @@
 //! active.
 
 use std::{
-    net::SocketAddr,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -12,10 +11,11 @@ use scopeguard::ScopeGuard;
 use tokio::time::timeout;
 use tracing::{Span, debug, info, warn};
 
-use super::{Node, StartError};
+use super::{Node, StartError, members::is_admitted};
 use crate::{
     base::{Tasks, clock, logging},
-    hub::{Hub, StoreWriter},
+    cluster::Mesh,
+    hub::{Hub, StoreWriter, member_facts},
     id::NodeId,
     proto::Core,
     store::{Directory, DiskStore, Loaded, OpenError, Recovered, licenses, recover, writers},
@@ -62,15 +62,11 @@ impl LoadedStore {
         opened.map_err(|source| StartError::Store { path, source: Box::new(source) })
     }
 
-    /// Makes the node at `addr` the successor of the store's last writer, and starts writing every change to the store.
-    pub(super) fn begin(
-        self,
-        hub: &Arc<Hub>,
-        addr: SocketAddr,
-        span: &Span,
-    ) -> Result<(), StartError> {
+    /// Makes this node the successor of the store's last writer, and starts writing every change to the store.
+    pub(super) fn begin(self, hub: &Arc<Hub>, mesh: &Mesh, span: &Span) -> Result<(), StartError> {
         let Self { store, recovered, path, writers, .. } = self;
-        hub.with(|core, now| core.replace_writer(&writers, addr, now));
+        let facts = member_facts(&mesh.roster().borrow(), is_admitted(mesh));
+        hub.with(|core, now| core.replace_writer(&writers, &facts, now));
         let store_writer = StoreWriter::start(hub, store, recovered, span.clone());
         let failed = |source| StartError::Store { path, source: Box::new(source) };
         hub.set_store_writer(store_writer.map_err(failed)?);
@@ -108,13 +104,9 @@ fn log_recovery(recovered: &Recovered) {
 
 /// Waits until the node may serve clients. Shuts the node down if the licence does not allow it to be active.
 pub(super) async fn begin(node: &Node) -> Result<(), StartError> {
-    let hub = Arc::clone(&node.inner.hub);
-    node.inner.hub.tasks().spawn(Span::current(), async move { hub.watch_catching_up().await });
     node.take_seat().await?;
     node.spawn_url_broadcaster();
     catch_up(&node.inner.hub).await;
-    #[cfg(feature = "grpc")]
-    update_grpc_health(node).await;
     #[cfg(any(feature = "nats", feature = "redis"))]
     node.start_bridges().await;
     #[cfg(feature = "sqlx-0_9")]
@@ -129,25 +121,6 @@ async fn catch_up(hub: &Hub) {
     if timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
         debug!("timed out catching up with peers; the node starts anyway");
     }
-}
-
-/// Makes gRPC's health check report `NOT_SERVING` while the node is unfit for clients, and until it has found its cluster and
-/// has caught up.
-#[cfg(feature = "grpc")]
-pub(super) async fn update_grpc_health(node: &Node) {
-    let hub = Arc::clone(&node.inner.hub);
-    let grpc = Arc::clone(&node.inner.grpc);
-    // `turned_away` is set while the node refuses new clients, as it does in a drain.
-    let is_ready = hub.why_starting().is_none();
-    grpc.set_serving(is_ready && hub.turned_away().is_none()).await;
-    // An unfit node calls this again when that changes. Any other one waits until it is ready.
-    if is_ready || hub.join_status().why_unfit().is_some() {
-        return;
-    }
-    node.inner.hub.tasks().spawn(Span::current(), async move {
-        let is_ready = hub.until_ready(Duration::MAX).await.is_none();
-        grpc.set_serving(is_ready && hub.turned_away().is_none()).await;
-    });
 }
 
 /// Returns a guard that stops the tasks of a node whose start fails or is dropped.

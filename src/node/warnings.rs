@@ -119,7 +119,7 @@ fn conditions(hub: &Hub, settings: MemberSettings) -> impl Iterator<Item = (&'st
         .then(|| STALLED_BY_CATCH_UP.to_owned())
         .or_else(|| overload(hub.load().figures()));
     let of_load = of_load.map(|message| (OVERLOAD, message));
-    let is_behind = hub.has_caught_up() && hub.read(|core| core.lacks_backlog_for(BEHIND_FOR, now));
+    let is_behind = hub.has_started() && hub.read(|core| core.lacks_backlog_for(BEHIND_FOR, now));
     let of_backlog = is_behind.then(|| (Incident::CatchingUp.texts().0, BEHIND.to_owned()));
     let of_maps = hub.read(|core| core.replica().maps().nearly_full());
     let of_maps =

@@ -13,6 +13,7 @@
 //! journal's tail. Operations of other nodes arrive as frames and are applied to the same replica. Sessions
 //! that are attached here read the replica's logs.
 
+mod condition;
 mod delayed_confirmation;
 mod disk;
 mod doubts;
@@ -32,7 +33,6 @@ mod members;
 mod memberships;
 mod outcomes;
 mod outputs;
-mod pauses;
 mod posts;
 mod presence;
 mod push_scheduler;
@@ -58,23 +58,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::{
-    Accounting, AttachmentKey, Change, Choice, CloseReason, Detachment, Op, Recipients, RecordKey,
-    Replica, SessionRecord, Time, TopicKey, View, What,
-    duties::{exclusives::Exclusives, schedules::Schedules, sweep_timer::SweepTimer},
+    Accounting, Act, AttachmentKey, Change, Choice, CloseReason, Detachment, Op, Recipients,
+    RecordKey, Replica, SessionRecord, Time, TopicKey, View, What,
+    condition::Condition,
+    duties::{Duties, exclusives::Exclusives, schedules::Schedules, sweep_timer::SweepTimer},
     explain::flight_recorder::{FlightRecorder, SessionEvent},
     limits::{CoreLimits, Refused, check_message},
-    membership::{
-        hold::{HeldQueues, Hold},
-        records::MemberRecords,
-    },
+    membership::{hold::HeldQueues, members::Members},
     pushing::{
         confirmation_batching::ConfirmationBatching, posts::Posts, pushes::Pushes, waits::Waits,
         watches::Watches,
     },
     readers::{attachments::Attachments, large_topics::LargeTopics, subscriptions::Subscriptions},
     replication::{
-        dependencies::Dependencies, disk::Disk, peer::Lane, peers::Peers, sync_state::SyncState,
-        uptime::PRECISION,
+        dependencies::Dependencies, disk::Disk, peer::Lane, peers::Peers, uptime::PRECISION,
     },
     sessions::{audience::Audiences, orphans::Orphans},
     time::Calendar,
@@ -89,8 +86,6 @@ use outputs::Queues;
 use restoration::Restoration;
 
 pub use maps::MapRefused;
-#[cfg(feature = "node")]
-pub(crate) use members::MemberFacts;
 pub use outputs::{CoreEvent, Ended, Outputs};
 #[cfg(feature = "node")]
 pub(crate) use push_scheduler::BegunPush;
@@ -139,13 +134,10 @@ pub struct Core {
     subscriptions: Subscriptions,
     exclusives: Exclusives,
     schedules: Schedules,
-    sync: SyncState,
-    members: MemberRecords,
-    /// Set while members are unaccounted for.
-    hold: Option<Hold>,
-    /// With fewer live peers than this, the node begins no work.
-    min_peers: usize,
-    /// The queues of pushes that wait because of `hold` or `min_peers`.
+    condition: Condition,
+    members: Members,
+    duties: Duties,
+    /// The queues of pushes that wait for an old store's members, or until this node may run them.
     held_queues: HeldQueues,
     watches: Watches,
     /// The presence indexes that callers have requested.
@@ -160,8 +152,6 @@ pub struct Core {
     /// True while the replica's queued changes are being handled.
     is_handling_changes: bool,
     scheduling: push_scheduler::Scheduling,
-    /// True once this node is about to leave.
-    leaving: bool,
 }
 
 impl Core {
@@ -190,10 +180,9 @@ impl Core {
             subscriptions: Subscriptions::default(),
             exclusives: Exclusives::default(),
             schedules: Schedules::default(),
-            sync: SyncState::default(),
-            members: MemberRecords::new(id),
-            hold: None,
-            min_peers: 0,
+            condition: Condition::new(&limits),
+            members: Members::new(id),
+            duties: Duties::new(id),
             held_queues: HeldQueues::default(),
             watches: Watches::default(),
             audiences: Audiences::default(),
@@ -204,7 +193,6 @@ impl Core {
             queues: Queues::default(),
             is_handling_changes: false,
             scheduling: push_scheduler::Scheduling::default(),
-            leaving: false,
         }
     }
 
@@ -241,7 +229,21 @@ impl Core {
         cause: Option<Cause>,
         now: Instant,
     ) -> Result<MessageId, Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Write)?;
+        self.publish_own(topic, to, message, cause, now)
+    }
+
+    /// Does the same as [`publish_because`](Self::publish_because) for a message of the library, such as an answer or a
+    /// gap. It reports what has happened already, so a node that has stopped still records it.
+    pub(crate) fn publish_own(
+        &mut self,
+        topic: &TopicName,
+        to: Recipients,
+        message: Message,
+        cause: Option<Cause>,
+        now: Instant,
+    ) -> Result<MessageId, Refused> {
+        self.check(Act::Record)?;
         check_message(&message, &to)?;
         self.make_room_for(topic, now)?;
         let earlier_message_id =
@@ -275,7 +277,7 @@ impl Core {
         now: Instant,
     ) -> Result<MessageId, Refused> {
         let message = Message::text("messages were lost before they came to this topic");
-        self.publish_because(topic, Recipients::only([]), message, Some(OwnKey::gap(key)), now)
+        self.publish_own(topic, Recipients::only([]), message, Some(OwnKey::gap(key)), now)
     }
 
     /// Sends a message to one session, wherever it is.
@@ -294,7 +296,7 @@ impl Core {
             return Err(Refused::NoSession);
         }
         let topic = TopicName::private(session);
-        self.publish_because(&topic, Recipients::Everyone, message, cause, now)
+        self.publish_own(&topic, Recipients::Everyone, message, cause, now)
     }
 
     /// Records that the handler's `ready` has returned for a session.
@@ -411,7 +413,7 @@ impl Core {
             deadlines,
             subscriptions,
             flight_recorder,
-            sync: &self.sync,
+            sync: &self.condition.sync,
         }
     }
 
@@ -594,8 +596,13 @@ impl Core {
                 }
             }
             RecordKey::Member(node) => {
-                self.members.handle_record(*node, self.replica.records());
-                self.begin_hold_if_due(now);
+                self.members.handle_record(
+                    *node,
+                    self.replica.records(),
+                    &self.peers.liveness,
+                    now,
+                );
+                self.condition.handle_member_changed();
             }
             RecordKey::Reader(reader) => self.handle_reader_record(reader, now),
             RecordKey::Timer(timer) => self.schedules.handle_record(timer, self.replica.records()),

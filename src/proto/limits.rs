@@ -175,6 +175,9 @@ pub enum Refused {
     /// The node is shutting down. Another node may accept the operation.
     #[error("the node is shutting down")]
     Leaving,
+    /// The node has stopped, because it sees too few members. Another node may accept the operation.
+    #[error("the node sees too few members of its cluster")]
+    Stopped,
     /// The topic limit is reached, every topic is in use, and this one would be new. Try again later.
     #[error("the topic limit is reached, so no new topic can be opened")]
     NoRoom,
@@ -206,7 +209,7 @@ impl Refused {
     pub(crate) fn to_refusal(self) -> crate::message::Refusal {
         use crate::message::{Refusal, refusal::code};
         let code = match self {
-            Self::Leaving | Self::NoRoom => code::UNAVAILABLE,
+            Self::Leaving | Self::Stopped | Self::NoRoom => code::UNAVAILABLE,
             Self::TooLarge { .. } => code::TOO_LARGE,
             _ => code::REFUSED,
         };

@@ -3,11 +3,11 @@
 pub(super) mod announcement;
 pub(super) mod catalog;
 pub(super) mod events;
-#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has members"))]
 pub(super) mod hold;
 pub(super) mod liveness;
+mod majority;
+pub(super) mod members;
 #[cfg(feature = "node")]
 pub(super) mod public_urls;
-#[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has members"))]
 pub(super) mod records;
 pub(super) mod roster;

@@ -72,7 +72,7 @@ impl Time {
 }
 
 /// Converts instants to the time of day.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Calendar(Option<(Instant, Duration)>);
 
 impl Calendar {

@@ -218,7 +218,7 @@ pub(super) async fn catch_up(hub: &Hub, tasks: &Tasks, asked: SessionId) {
 pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, session: SessionId) -> bool {
     let is_known = |core: &Core| core.replica().session_or_closed(session).is_some();
     // The gate holds the clients of a node that is starting.
-    if !hub.has_caught_up() || hub.read(is_known) {
+    if !hub.has_started() || hub.read(is_known) {
         return true;
     }
     // What the peers have reported as stored. Until this node has that too, it may lack the session.

@@ -41,7 +41,7 @@ use crate::{
     base::{Tasks, clock},
     hub::{AccessPermit, Application, Denial, Hub, Intent, Requester, connection::Transport},
     id::{SessionId, TopicName, path, path::InvalidPath},
-    proto::ChannelPart,
+    proto::{Act, ChannelPart},
 };
 
 /// How long a client may take for the body of a request. Each piece that arrives adds some time.
@@ -144,7 +144,7 @@ impl Server {
         }
         responses::add(&mut response, &app_headers);
         responses::allow_origin(&mut response, &request, &self.connect_policy.origins);
-        if request.version() < Version::HTTP_2 && self.hub.turned_away().is_some() {
+        if request.version() < Version::HTTP_2 && !self.hub.may(Act::Stay) {
             responses::end_connection(&mut response);
         }
         match *request.method() {
@@ -240,7 +240,7 @@ impl Server {
         let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
         // The sign-in may need what this node lacks, and would then hang, or take a valid user for none.
         if negotiation.purpose != Purpose::Close
-            && let Some(why) = self.hub.join_status().why_unfit()
+            && let Some(why) = self.hub.why_not(Act::Serve)
         {
             return Err(Denial::of_catching_up(why).into());
         }

@@ -15,7 +15,7 @@ use tracing::Span;
 use super::{Body, ClientVersion, Feed, Negotiation, Purpose, http::responses};
 use crate::{
     hub::{Hub, connection::Transport},
-    proto::{Close, CloseCode, Core, Detachment},
+    proto::{Act, Close, CloseCode, Core, Detachment},
 };
 
 /// How long a client may take to reconnect after a clean close. Atmosphere's own samples wait for 5 s.
@@ -83,7 +83,7 @@ pub(super) fn adapt_refusal(response: &mut Response<Body>, request: &Request<()>
     let reason = response.headers().get("x-atmosphere-error");
     let is_rechecked = reason.is_some_and(|reason| reason == Close::SIGN_IN_AGAIN);
     if response.status() == StatusCode::SERVICE_UNAVAILABLE
-        && (is_rechecked || hub.turned_away().is_some())
+        && (is_rechecked || !hub.may(Act::Stay))
         && follows_redirects(request, &negotiation)
         && let Some(location) = same_url_again(request.uri().query().unwrap_or_default())
     {

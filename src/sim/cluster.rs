@@ -58,7 +58,7 @@ impl Cluster {
         Builder { seed, nodes: 3, settings: NodeSettings::default() }
     }
 
-    /// Starts the runtime and all nodes, and runs the simulation until all nodes have links to each other.
+    /// Starts the runtime and all nodes, and runs the simulation until all nodes know each other.
     pub(super) fn start(seed: u64, nodes: usize, settings: NodeSettings) -> Self {
         let mut runtime = runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build();
@@ -72,7 +72,7 @@ impl Cluster {
         let maintaining = Arc::clone(&cluster.network).maintain();
         cluster.run(async {
             cluster.tasks.spawn(Span::none(), maintaining);
-            while !cluster.network.is_fully_linked() {
+            while !cluster.network.is_formed() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
@@ -164,7 +164,7 @@ impl Cluster {
     }
 
     /// Separates two nodes from each other, until the cluster is [healed](Self::heal). They may still learn
-    /// of each other through other nodes.
+    /// of each other through other nodes. Of three or more nodes, those that reach no majority stop, as real ones do.
     pub fn partition(&self, a: usize, b: usize) {
         self.cut(a, b);
         self.cut(b, a);
@@ -356,6 +356,13 @@ impl Builder {
         let own = pattern.to_owned();
         let add = move |gate: &mut Gate| gate.add_rates(&own, rates);
         self.settings.gate.push((pattern.to_owned(), Box::new(add)));
+        self
+    }
+
+    /// Lets nodes go on while they see no majority, as
+    /// [`Builder::allow_split_brain`](crate::Builder::allow_split_brain) does.
+    pub fn allow_split_brain(mut self, is_allowed: bool) -> Self {
+        self.settings.rules.allows_split_brain = is_allowed;
         self
     }
 

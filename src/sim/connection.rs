@@ -80,7 +80,7 @@ impl Dialer {
     /// Waits until the client reaches a node. Returns `None` once the test has closed the client.
     ///
     /// `intent` says whether the test wants the client connected, and to which node. A repeated attempt at the same
-    /// node first waits for `RETRY`. If that node is down, the client takes the next running one.
+    /// node first waits for `RETRY`. If that node is down or has stopped, the client takes the next one that serves.
     pub(super) async fn dial(&mut self) -> Option<Arc<SimulatedNode>> {
         loop {
             if self
@@ -94,7 +94,7 @@ impl Dialer {
             match intent {
                 Intent::Connected(node) => {
                     self.last_dialed_node = Some(node);
-                    if let Some(sim_node) = self.network.first_running_from(node) {
+                    if let Some(sim_node) = self.network.first_serving_from(node) {
                         sleep(self.network.latency()).await;
                         return Some(sim_node);
                     }

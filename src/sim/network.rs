@@ -25,7 +25,7 @@ use crate::{
     base::{Tasks, clock},
     hub::Hub,
     id::{NodeId, SessionId},
-    proto::{Lane, dice::Dice, wire::Frame},
+    proto::{Act, Lane, dice::Dice, wire::Frame},
 };
 
 /// How often links and membership views are updated.
@@ -104,6 +104,7 @@ impl Network {
             let now = clock::now();
             self.update_links(now);
             self.update_views(now);
+            self.spread_announcements();
             tokio::time::sleep(TICK).await;
         }
     }
@@ -118,11 +119,11 @@ impl Network {
         self.state.lock().sim_nodes[place].clone()
     }
 
-    /// Returns the node with the index `place` or, if it has crashed, the next running one.
-    pub(super) fn first_running_from(&self, place: usize) -> Option<Arc<SimulatedNode>> {
+    /// Returns the node with the index `place` or, if it has crashed or sends its clients away, the next one that serves.
+    pub(super) fn first_serving_from(&self, place: usize) -> Option<Arc<SimulatedNode>> {
         let state = self.state.lock();
         let (before, after) = state.sim_nodes.split_at(place);
-        after.iter().chain(before).flatten().next().cloned()
+        after.iter().chain(before).flatten().find(|sim_node| sim_node.hub.may(Act::Serve)).cloned()
     }
 
     pub(super) fn sim_nodes(&self) -> Vec<Arc<SimulatedNode>> {
@@ -181,10 +182,13 @@ impl Network {
         self.changed.notify_waiters();
     }
 
-    /// Returns whether all nodes know each other and have links.
-    pub(super) fn is_fully_linked(&self) -> bool {
-        let state = self.state.lock();
-        state.links.values().all(|link| link.linked_nodes.is_some())
+    /// Returns whether all nodes have links, and count each other as members.
+    pub(super) fn is_formed(&self) -> bool {
+        let all = self.sim_nodes();
+        let counts_all = |sim_node: &Arc<SimulatedNode>| {
+            sim_node.hub.read(|core| all.iter().all(|other| core.is_member(other.id())))
+        };
+        all.len() < 2 || self.is_linked() && all.iter().all(counts_all)
     }
 
     /// Returns whether a link carries frames between each two running nodes.
@@ -297,6 +301,24 @@ impl Network {
         for (node, other) in links.into_iter().flat_map(|(a, b)| [(a, b), (b, a)]) {
             if let Some(sim_node) = self.find(node) {
                 sim_node.hub.with(|core, _| core.handle_link_down(other));
+            }
+        }
+    }
+
+    /// Passes on the announcements that have changed, to the running nodes that gossip reaches.
+    fn spread_announcements(&self) {
+        let state = self.state.lock();
+        let running = || {
+            state.sim_nodes.iter().enumerate().filter_map(|(at, node)| Some((at, node.as_ref()?)))
+        };
+        for (at, sim_node) in running() {
+            for (other_at, other) in running()
+                .filter(|(other_at, other)| *other_at != at && sim_node.has_old_news_of(other))
+            {
+                let partitions = state.partition_ids();
+                if partitions[at] == partitions[other_at] {
+                    sim_node.meet(other);
+                }
             }
         }
     }

@@ -28,9 +28,9 @@ use crate::{
     },
     base::Tasks,
     calls::Routes,
-    hub::{Call, Denial, Gate, Hub, Requester, UserKeys},
+    hub::{Call, Denial, Gate, Hub, Requester, UserKeys, member_facts},
     id::{NodeId, TopicName},
-    proto::{Announcement, CallError, CoreLimits, Member, Roster},
+    proto::{Announcement, CallError, CoreLimits, Member, MemberRules, Roster},
     server::{self, ConnectPolicy, Responder, Server, service::NodeService},
 };
 #[cfg(feature = "socketio")]
@@ -59,6 +59,7 @@ pub(super) struct NodeSettings {
     pub(super) limits: CoreLimits,
     pub(super) retention: Retention,
     pub(super) has_stores: bool,
+    pub(super) rules: MemberRules,
     pub(super) time_limit: Option<Duration>,
     #[cfg(feature = "live")]
     pub(super) apps: Option<MountedApps>,
@@ -126,6 +127,7 @@ pub(super) struct SimulatedNode {
     server: OnceLock<NodeService>,
     /// This node, as the others see it.
     member: Member,
+    announcement: Announcement,
     /// The nodes that this node takes to be alive.
     roster: watch::Sender<Roster>,
     process: Process,
@@ -186,9 +188,7 @@ impl SimulatedNode {
         hub.with(|core, now| {
             app.retention.apply(core, now);
             core.set_calendar(today, now);
-            if let Some(store) = &store {
-                store.load(core, now);
-            }
+            core.set_member_rules(settings.rules, now);
         });
         #[cfg_attr(not(feature = "live"), expect(unused_mut))]
         let mut announcement = Announcement::default();
@@ -196,9 +196,15 @@ impl SimulatedNode {
         if let Some(apps) = &settings.apps {
             apps.announce(&mut announcement);
         }
-        let member = Member::new(id, addr, Some(Arc::new(announcement)));
+        let member = Member::new(id, addr, Some(Arc::new(announcement.clone())));
         let roster = watch::Sender::new(Roster::new(member.clone(), []));
         hub.gate().roster.get_or_init(|| roster.subscribe());
+        if let Some(store) = &store {
+            let is_admitted = true;
+            hub.with(|core, now| {
+                store.load(core, &member_facts(&roster.borrow(), is_admitted), now)
+            });
+        }
         let members = Members::new(roster.subscribe());
         let span = info_span!(parent: Span::none(), "node", id = %id.short());
         let routes = Routes::new(app.table, Arc::clone(&hub), tasks.clone(), members, span.clone());
@@ -206,23 +212,8 @@ impl SimulatedNode {
         let socket_io = app.socket_io.map(|io| {
             Endpoint::start(io, Arc::clone(&hub), routes.clone(), tasks.clone(), span.clone())
         });
-        let (background_hub, running) = (Arc::clone(&hub), process.clone());
-        tasks.spawn(span, async move {
-            let writing = async {
-                if let Some(store) = store {
-                    store.write(&background_hub).await;
-                }
-            };
-            running
-                .run(async {
-                    tokio::join!(
-                        background_hub.watch_catching_up(),
-                        background_hub.sweep(),
-                        writing
-                    )
-                })
-                .await;
-        });
+        let (upkeep, running) = (upkeep(&hub, roster.subscribe(), store), process.clone());
+        tasks.spawn(span, async move { _ = running.run(upkeep).await });
         Self {
             hub,
             routes,
@@ -230,6 +221,7 @@ impl SimulatedNode {
             socket_io,
             server: OnceLock::new(),
             member,
+            announcement,
             roster,
             process,
         }
@@ -258,10 +250,19 @@ impl SimulatedNode {
         server::serve_in_memory(connection, responder(service.clone()), tasks);
     }
 
-    /// Adds a node to those that this node takes to be alive. It replaces an earlier node at its address.
+    /// Adds a node, with what it announces now, to those that this node takes to be alive. It replaces an earlier node
+    /// at its address.
     pub(super) fn meet(&self, other: &Self) {
-        let other = &other.member;
+        let impediments = other.hub.impediments().announced();
+        let announcement = Announcement { impediments, ..other.announcement.clone() };
+        let other = Member::new(other.id(), other.member.addr, Some(Arc::new(announcement)));
         self.update_roster(|member| member.addr != other.addr, Some(other.clone()));
+    }
+
+    /// Returns whether this node takes another one to be alive, and lacks its latest announcement.
+    pub(super) fn has_old_news_of(&self, other: &Self) -> bool {
+        let known = self.roster.borrow().get(other.id()).map(Member::impediments);
+        known.is_some_and(|known| known != other.hub.impediments().announced())
     }
 
     /// Removes a node from those that this node takes to be alive.
@@ -306,6 +307,24 @@ impl SimulatedNode {
 
     pub(super) fn is_frozen(&self) -> bool {
         self.process.frozen.lock().is_some()
+    }
+}
+
+/// Begins a node's start, and returns its background work.
+fn upkeep(
+    hub: &Arc<Hub>,
+    roster: watch::Receiver<Roster>,
+    store: Option<Arc<Store>>,
+) -> impl Future<Output = ()> + use<> {
+    let starting = hub.begin_start();
+    let hub = Arc::clone(hub);
+    async move {
+        let writing = async {
+            if let Some(store) = store {
+                store.write(&hub).await;
+            }
+        };
+        tokio::join!(starting, hub.watch_members(roster, || true), hub.sweep(), writing);
     }
 }
 

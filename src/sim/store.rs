@@ -6,8 +6,9 @@ use parking_lot::Mutex;
 
 use crate::{
     hub::Hub,
+    id::NodeId,
     proto::{
-        Core,
+        Core, MemberFacts,
         wire::{Encoded, Frame},
     },
 };
@@ -18,14 +19,16 @@ pub(super) struct Store(Mutex<Contents>);
 
 #[derive(Debug, Default)]
 struct Contents {
+    /// The nodes that have loaded it since its checkpoint, or have written that. The latest is first.
+    writers: Vec<NodeId>,
     checkpoint: Vec<Encoded>,
     records: Vec<Encoded>,
 }
 
 impl Store {
     /// Loads the checkpoint and the later records into a new node.
-    pub(super) fn load(&self, core: &mut Core, now: Instant) {
-        let contents = self.0.lock();
+    pub(super) fn load(&self, core: &mut Core, facts: &MemberFacts, now: Instant) {
+        let mut contents = self.0.lock();
         let decode =
             |frame: &Encoded| Frame::decode(&frame.to_bytes()).expect("nodes store valid frames");
         let parts = contents.checkpoint.iter().filter_map(|frame| match decode(frame) {
@@ -37,6 +40,8 @@ impl Store {
             core.load(decode(record), now);
         }
         core.finish_loading(now);
+        contents.writers.insert(0, core.id());
+        core.replace_writer(&contents.writers[1..], facts, now);
         core.handle_disk();
     }
 
@@ -53,7 +58,11 @@ impl Store {
             contents.records.extend(work.records);
             hub.with(|core, now| core.handle_stored(work.up_to, now));
             if let Some(parts) = work.checkpoint {
-                *contents = Contents { checkpoint: parts.collect(), records: Vec::new() };
+                *contents = Contents {
+                    writers: vec![hub.id()],
+                    checkpoint: parts.collect(),
+                    records: Vec::new(),
+                };
                 hub.with(|core, now| core.handle_checkpointed(1 << 20, now));
             }
         }

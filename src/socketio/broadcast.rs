@@ -18,6 +18,7 @@ use crate::{
     hub::Right,
     id::{InvalidTopicName, SessionId, TopicName},
     message::Message,
+    proto::Act,
     proto::Recipients,
     server::socketio::{Started, public_id, session_range_of_public_id},
 };
@@ -100,7 +101,7 @@ impl Broadcast {
     /// than 1,000 clients, some of them may have got it.
     pub async fn emit(&self, event: &str, arguments: impl IntoArguments) -> Result<(), EmitError> {
         let message = message(event, arguments)?;
-        self.catch_up().await;
+        self.catch_up().await?;
         self.check_write_access().await?;
         self.publish(message, |topic, to, message| topic.publish_for(to, message).map(drop))
     }
@@ -123,7 +124,7 @@ impl Broadcast {
     ) -> Result<Vec<(Socket, Result<Arguments, AcknowledgeError>)>, EmitError> {
         check(event)?;
         let arguments = &arguments.into_arguments()?;
-        self.catch_up().await;
+        self.catch_up().await?;
         self.check_write_access().await?;
         let ask = |socket: Socket| async move {
             let answer = socket.emit_with_ack(event, arguments, timeout).await;
@@ -180,9 +181,9 @@ impl Broadcast {
         Ok(())
     }
 
-    /// Waits until a node that has just started knows who is in which room.
-    async fn catch_up(&self) {
-        self.namespace.hub.until_caught_up().await;
+    /// Waits until this node knows who is in which room.
+    async fn catch_up(&self) -> Result<(), PublishError> {
+        self.namespace.hub.read_current(|_| ()).await.map_err(|_| PublishError::NotReady)
     }
 
     fn publish_fleeting(&self, message: Message) -> Result<(), EmitError> {
@@ -252,7 +253,7 @@ impl Broadcast {
     /// Adds the chosen clients to a room, as [`join`](Self::join) does, but does not wait for other nodes. If the room
     /// is a topic outside the namespace, the socket that makes this broadcast, if any, must be allowed to read it.
     pub(crate) async fn join_without_waiting(&self, room: &str) -> Result<(), RoomError> {
-        self.catch_up().await;
+        self.namespace.hub.until_impediments(|set| set.allows(Act::Read)).await;
         let topic = self
             .topic(&Room::Named(room.to_owned()))?
             .ok_or(RoomError::TooLong { bytes: room.len() })?;
@@ -278,7 +279,7 @@ impl Broadcast {
 
     /// Does the same as [`leave`](Self::leave), but does not wait for other nodes.
     pub(crate) async fn leave_without_waiting(&self, room: &str) -> Result<(), RoomError> {
-        self.catch_up().await;
+        self.namespace.hub.until_impediments(|set| set.allows(Act::Read)).await;
         let Some(topic) = self.topic(&Room::Named(room.to_owned()))? else { return Ok(()) };
         for session in self.chosen_sessions()? {
             topic.remove(session).await?;

@@ -23,7 +23,7 @@ use crate::{
     },
     base::clock,
     id::NodeId,
-    proto::{Core, StartAt},
+    proto::{Act, Core, StartAt},
 };
 
 /// How long a node waits for a stream of which it has not heard.
@@ -130,8 +130,9 @@ impl TextStream {
     /// Otherwise waits briefly for such a run to arrive from the peers, and returns `None` if none does.
     pub(super) async fn find(&self, is_expected: impl Fn(&StreamRun) -> bool) -> Option<StreamRun> {
         let hub = &self.topic.hub;
-        hub.until_caught_up().await; // A node that has just started may know no run, or an earlier one.
-        self.until_current().await;
+        // A node that is not ready may know no run, or an earlier one.
+        let is_ready = hub.until(|| hub.read(|core| core.may(Act::Read, clock::now())));
+        hub.tasks().until_cancelled(is_ready).await;
         if let Some(run) = StreamRun::latest(&self.topic).filter(&is_expected) {
             return Some(run);
         }
@@ -147,15 +148,6 @@ impl TextStream {
             }
             tokio::time::timeout_at(until.into(), new_entries.next()).await.ok()??;
         }
-    }
-
-    /// Waits until a node whose process was paused knows the runs that have begun meanwhile.
-    async fn until_current(&self) {
-        let hub = &self.topic.hub;
-        let Some(until) = hub.read(|core| core.view().stale_until(clock::now())) else { return };
-        let asked = hub.with(Core::ask_peers);
-        let answered = hub.until_reported(|core| core.have_peers_answered(asked));
-        let _ = tokio::time::timeout_at(until.into(), answered).await; // The peers may have died.
     }
 
     /// Creates a reader of `latest`, the latest run (one writing, from start to end) of the text stream. To resume,

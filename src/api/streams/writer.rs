@@ -113,6 +113,7 @@ impl TextStream {
         if self.is_about_to_stop() {
             return Err(PublishError::ShuttingDown);
         }
+        hub.until_first_write().await;
         let previous_run = StreamRun::latest(&self.topic).map_or(0, |run| run.number);
         let since_epoch = clock::calendar().duration_since(UNIX_EPOCH).unwrap_or_default();
         let run = next_run_number(previous_run, hub.id(), since_epoch);

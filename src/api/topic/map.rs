@@ -12,9 +12,9 @@ use super::{PublishError, Receipt, Topic};
 use crate::{
     api::handler::HandlerError,
     base::clock,
-    hub::{DryRun, Refusal},
+    hub::{DryRun, NotReady, Refusal},
     message::{JsonError, refusal::code},
-    proto::{Close, CloseCode, FailedCall, MapCopy, MapRefused, wire::maps::EntryName},
+    proto::{Close, CloseCode, FailedCall, MapCopy, MapRefused, Refused, wire::maps::EntryName},
 };
 
 pub use changes::{MapChange, MapChanges};
@@ -48,7 +48,8 @@ impl Topic {
 /// A handle to the map of a topic: see [`Topic::map`]. Cheap to clone.
 ///
 /// Each node has all entries, and the last writer wins. A key is any text of 1 to 256 bytes, and a value is stored as
-/// JSON. Each method first waits until a starting node has caught up with its peers.
+/// JSON. Each method first waits until a starting node has found its cluster and has caught up, however long that takes.
+/// A node that has worked, and has lost touch since, returns [`MapError::NotReady`] instead of old values.
 pub struct TopicMap<T> {
     topic: Topic,
     values: PhantomData<fn(T) -> T>,
@@ -97,7 +98,7 @@ impl<T> TopicMap<T> {
     ///
     /// # Errors
     ///
-    /// [`MapError::Value`]: the value is no `T`.
+    /// [`MapError::Value`]: the value is no `T`. [`MapError::NotReady`]: this node may lack it.
     ///
     /// # Cancel safety
     ///
@@ -107,8 +108,8 @@ impl<T> TopicMap<T> {
         T: DeserializeOwned,
     {
         let name = EntryName::new(self.topic.name(), &key.to_string());
-        self.topic.hub.until_caught_up().await;
-        let value = self.topic.hub.read(|core| core.replica().maps().get(&name).cloned());
+        let value =
+            self.topic.hub.read_current(|core| core.replica().maps().get(&name).cloned()).await?;
         value.map(|value| parse_value(name.key(), &value)).transpose()
     }
 
@@ -117,6 +118,7 @@ impl<T> TopicMap<T> {
     /// # Errors
     ///
     /// [`MapError::Value`]: a value is no `T`. To read the map all the same, use the type `serde_json::Value`.
+    /// [`MapError::NotReady`]: this node may lack entries.
     ///
     /// # Cancel safety
     ///
@@ -126,9 +128,8 @@ impl<T> TopicMap<T> {
     where
         T: DeserializeOwned,
     {
-        self.topic.hub.until_caught_up().await;
         let mut entries = BTreeMap::new();
-        for entry in self.topic.copy_of_map().entries() {
+        for entry in self.topic.copy_of_map().await?.entries() {
             entries.insert(entry.key.to_owned(), parse_value(entry.key, entry.value.as_bytes())?);
         }
         Ok(entries)
@@ -152,17 +153,17 @@ impl<T> TopicMap<T> {
             "keep the value in a table, or write to the map in a handler without `Tx`",
         )
         .map_err(MapError::Topic)?;
-        // A write must beat the values that this node is about to get.
-        hub.until_caught_up().await;
         // Otherwise an import would starve the node's other tasks, and outrun its peers.
         consume_budget().await;
-        while hub.read(|core| core.is_ahead(clock::now())) {
+        // A write must also beat the values that this node is about to get.
+        while hub.read_current(|core| core.is_ahead(clock::now())).await? {
             sleep(LAG_PAUSE).await;
         }
         hub.refresh_wall_clock();
         match hub.with(|core, now| core.write_map(self.topic.name(), key, value, now)) {
             Ok(id) => Ok(Receipt::new(id, Arc::clone(hub))),
             Err(MapRefused::Full(usage)) => Err(MapError::Full { reason: usage.to_string() }),
+            Err(MapRefused::Topic(Refused::Stopped)) => Err(MapError::NotReady),
             Err(MapRefused::Topic(refused)) => Err(MapError::Topic(refused.into())),
         }
     }
@@ -182,8 +183,8 @@ impl<T> fmt::Debug for TopicMap<T> {
 
 impl Topic {
     /// Returns the entries of this topic's map, which the caller can read without the core's lock.
-    pub(crate) fn copy_of_map(&self) -> MapCopy {
-        self.hub.read(|core| core.replica().maps().copy_of(self.name()))
+    pub(crate) async fn copy_of_map(&self) -> Result<MapCopy, MapError> {
+        Ok(self.hub.read_current(|core| core.replica().maps().copy_of(self.name())).await?)
     }
 }
 
@@ -211,6 +212,10 @@ pub enum MapError {
     /// The value cannot be written as JSON and read again, as NaN cannot. Trying again does not help.
     #[error(transparent)]
     Json(#[from] JsonError),
+    /// This node sees too few members of its cluster, or has not caught up with it within 10 s. Another node may answer,
+    /// and so may this one later. A call whose handler returns this runs again on a node that is ready.
+    #[error("{}", PublishError::NotReady)]
+    NotReady,
     /// A stored value has another type, perhaps that of an earlier release of the application.
     #[error("the value of {key:?} has another type: {reason}")]
     Value {
@@ -226,6 +231,12 @@ pub enum MapError {
 
 debug_as_sentence!(MapError);
 
+impl From<NotReady> for MapError {
+    fn from(NotReady: NotReady) -> Self {
+        Self::NotReady
+    }
+}
+
 impl MapError {
     /// Returns what a handler's client learns of this error, unless it is an internal one.
     pub(crate) fn for_client(&self) -> Option<HandlerError> {
@@ -238,6 +249,7 @@ impl MapError {
             Self::InvalidKey { .. } => {
                 Some(Refusal::own(code::INVALID_DATA, self.to_string()).into())
             }
+            Self::NotReady => Some(PublishError::NotReady.into()),
             Self::Topic(refused) => Some(refused.clone().into()),
             Self::Json(_) | Self::Value { .. } => None,
         }

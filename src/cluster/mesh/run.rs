@@ -351,12 +351,14 @@ impl MeshTask {
         let hub = Arc::clone(&self.local.hub);
         let departed_nodes = self.departed_nodes.clone();
         let mut updating = std::pin::pin!(hub.with_core_yielding(|core, now| {
+            // First, so that a member that has left never counts as absent.
+            for (&node, _) in departed_nodes.iter().filter(|(_, (_, how))| *how == Departure::Left)
+            {
+                core.mark_member_left(node, now);
+            }
             act(core, now);
-            for (node, (_, departure)) in departed_nodes {
+            for &node in departed_nodes.keys() {
                 core.record_departure(node);
-                if departure == Departure::Left {
-                    core.mark_member_left(node, now);
-                }
             }
         }));
         loop {
@@ -736,7 +738,7 @@ impl MeshTask {
             connection.close(ONE_TOO_MANY.into(), b"one node too many");
         }
         self.handle_departure(node, Departure::Died).await;
-        self.with_core(|core, now| core.remove_member(node, now)).await;
+        self.with_core(|core, now| core.remove_refused_member(node, now)).await;
     }
 }
 

@@ -36,7 +36,7 @@ use crate::{
         event::{NAME_RULE, is_valid_name},
     },
     node::Node,
-    proto::{Core, Durability, Level, wire::MAX_MESSAGE_BYTES},
+    proto::{Act, Core, Durability, Level, wire::MAX_MESSAGE_BYTES},
     server::{ReceiveError, UploadPool, receive},
 };
 
@@ -105,7 +105,7 @@ async fn publish(
     }
     let capacity = timeout(OVERLOAD_TIMEOUT, hub.load().wait_for_capacity()).await;
     capacity.map_err(|_| give_up("this node is overloaded"))?;
-    check_ready(node, &hub).map_err(|why| unavailable(&why))?;
+    check_ready(&hub).map_err(|why| unavailable(&why))?;
 
     let mut ids = Vec::new();
     let mut refusal = None;
@@ -134,13 +134,13 @@ async fn publish(
 }
 
 /// Checks that this node can take a backend's call. The error says why it cannot.
-pub(super) fn check_ready(node: &Node, hub: &Hub) -> Result<(), String> {
-    if let Some(why) = hub.why_cannot_deliver() {
+pub(super) fn check_ready(hub: &Hub) -> Result<(), String> {
+    if let Some(why) = hub.why_not(Act::Post) {
         return Err(why);
     }
     // Only the linked peers matter here, and not their snapshots.
     let has_peer = || !hub.tasks().is_cancelled() && hub.read(Core::linked_peers) > 0;
-    if hub.is_leaving(node.client_tasks()) && !has_peer() {
+    if !hub.may(Act::Stay) && !has_peer() {
         return Err("this node is stopping, and cannot hand messages on".to_owned());
     }
     Ok(())
@@ -359,8 +359,9 @@ pub(super) async fn wait_until_stored(node: &Node, hub: &Hub) -> Option<Level> {
     let has_too_few_copies = stored.short;
     let is_below_durability = has_too_few_copies || (durability == Durability::Disk && !on_disk);
     // A node that ends stops waiting, and takes its copy with it.
-    let is_ending = hub.is_leaving(node.client_tasks()) || hub.tasks().is_cancelled();
-    if is_below_durability && (is_ending || matches!(durability, Durability::Strict(_))) {
+    let is_ending = !hub.may(Act::Stay) || hub.tasks().is_cancelled();
+    let is_strict = matches!(durability, Durability::Strict(_));
+    if is_below_durability && (is_ending || is_strict) || !hub.may(Act::Acknowledge) {
         return None;
     }
     Some(if on_disk { Level::Disk } else { stored.level })

@@ -133,7 +133,7 @@ async fn run_removal(
     removing: impl Future<Output = Result<(), DismissError>>,
 ) -> Result<Json<RemovalReceipt>, Problem> {
     check_scope(scope, topic)?;
-    check_ready(node, &topic.hub).map_err(|why| unavailable(&why))?;
+    check_ready(&topic.hub).map_err(|why| unavailable(&why))?;
     let deadline = clock::now() + STORE_TIMEOUT;
     removing.await.map_err(|_| unavailable("this node is shutting down"))?;
     match timeout_at(deadline.into(), wait_until_stored(node, &topic.hub)).await {

@@ -339,7 +339,7 @@ impl From<PublishError> for Problem {
     fn from(err: PublishError) -> Self {
         let status = match err {
             PublishError::SessionOver => StatusCode::NOT_FOUND,
-            PublishError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
+            PublishError::NotReady | PublishError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
             PublishError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             PublishError::Filtered { .. }
             | PublishError::TooManyTopics

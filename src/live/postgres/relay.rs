@@ -185,7 +185,7 @@ impl Relay {
     async fn handle_message(&self, row: &Row) -> Handling {
         match self.publish(row).await {
             Ok(id) => Handling::Published(id),
-            Err(PublishError::ShuttingDown) => Handling::Postponed,
+            Err(PublishError::NotReady | PublishError::ShuttingDown) => Handling::Postponed,
             Err(error) => {
                 self.hub().warnings().note(Incident::RelayRefused, &row.target, &error);
                 if error == PublishError::TooManyTopics {

@@ -62,9 +62,9 @@ impl Builder {
     /// half of your nodes, so that a blocked network cannot give you two clusters. Defaults to 1.
     ///
     /// [`start`](Self::start) does not wait for that. Until then, `/healthz`, clients and backends get 503, and jobs
-    /// wait. What your own code publishes stays on this node until it has peers. If the cluster shrinks later, the
-    /// node has the warning `alone`, and stays ready unless it [keeps its minimum](Self::keep_min_nodes). After a restart
-    /// it would wait again, so never scale below this size.
+    /// and maps wait. What your own code publishes stays on this node until it has peers.
+    /// The size does not count later, unless the node [keeps its minimum](Self::keep_min_nodes). After a restart it would
+    /// wait again, so never scale below this size.
     ///
     /// With the default, a node starts a new cluster after 3 s if discovery works but lists no peers, or within a
     /// minute if the listed peers never answer. It never becomes ready if a seed or the backplane rejects it.
@@ -78,16 +78,25 @@ impl Builder {
         self
     }
 
-    /// Sets whether [`min_nodes`](Self::min_nodes) also holds after the start. Defaults to false, with which each side of
-    /// a partition goes on.
+    /// Sets whether this node goes on while it sees no majority of its cluster. Defaults to false.
     ///
-    /// While a node sees fewer nodes, it sends its clients away, fails `/healthz`, drops its jobs, and begins no call or
-    /// scheduled message. It takes 2 to 6 s to notice that, and a running handler ends by itself. Until then both sides
-    /// may work, so a job still needs its epoch.
+    /// By default, a node that counts at least three members, and sees no majority of them, stops. It fails `/healthz`,
+    /// sends its clients elsewhere, drops its jobs, and takes no call, event or write. It takes 2 to 6 s to notice that,
+    /// so a job still needs its epoch. It goes on once returning or new nodes make a majority, or the missing ones are
+    /// [dismissed](crate::Node::dismiss_member).
     ///
-    /// Only one side goes on if the minimum is more than half of all nodes, including standbys and the extra nodes of a
-    /// deploy. So it takes three nodes to survive a death.
-    #[doc(alias = "split_brain")]
+    /// With true, each side of a partition goes on. Each then runs the jobs, and what a side has answered is lost if its
+    /// nodes are replaced before it heals. Nodes that find each other only on their own machine always go on.
+    #[doc(alias = "minority", alias = "partition")]
+    pub fn allow_split_brain(mut self, is_allowed: bool) -> Self {
+        self.mesh.allows_split_brain = is_allowed;
+        self
+    }
+
+    /// Sets whether [`min_nodes`](Self::min_nodes) also holds after the start. Defaults to false.
+    ///
+    /// While a node sees fewer nodes, it stops as a [minority](Self::allow_split_brain) does, even if the others have
+    /// left by a drain. With a minimum of two, neither of two nodes goes on alone.
     pub fn keep_min_nodes(mut self, is_kept: bool) -> Self {
         self.mesh.keeps_min_nodes = is_kept;
         self

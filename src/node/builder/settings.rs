@@ -52,6 +52,7 @@ const SETTINGS: &[[&str; 4]] = &[
     ["cluster", "discover", "Discovery", "on this machine, if the address is loopback"],
     ["cluster", "min_nodes", "Nodes before it is ready", "1"],
     ["cluster", "keep_min_nodes", "Stops below that number", "off"],
+    ["cluster", "allow_split_brain", "Goes on in a minority", "off"],
     ["cluster", "forget_lost_after", "Missing members are forgotten after", "never"],
     ["cluster", "backplane", "Backplane", "none"],
     ["cluster", "security", "Security", "a secret of this user on this machine"],
@@ -95,6 +96,7 @@ impl ShownSettings {
         }
         self.set("min_nodes", Some(mesh.min_nodes).filter(|nodes| *nodes > 1));
         self.set("keep_min_nodes", mesh.keeps_min_nodes.then_some("on"));
+        self.set("allow_split_brain", mesh.allows_split_brain.then_some("on"));
         self.set("forget_lost_after", mesh.forget_lost_after.map(|time| format!("{time:?}")));
         self.set("backplane", &mesh.backplane);
         self.set("security", mesh.security.describe());

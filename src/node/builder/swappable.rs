@@ -1,13 +1,13 @@
 //! The settings of a node that can be changed while it runs: named handlers, filters, the log filter, and
 //! reloading. Also the history of topics, which has patterns like the filters.
 
-use std::{sync::Arc, time::SystemTime};
+use std::{sync::Arc, time::Duration};
 
 use super::Builder;
 use crate::{
     api::{handler::Handler, history::Retention},
     base::clock,
-    cluster::MeshConfig,
+    cluster::{MeshConfig, SeatStatus},
     hub::{Filter, FilterInfo, Hub, InvalidPattern, Named, Pattern},
     node::{StartError, operations::LogFilter},
     proto::History,
@@ -19,11 +19,14 @@ const MAX_FILTERS: usize = 64;
 /// Applies the history and last-value settings to a new node's core, and tells it the time of day and whether to
 /// expect peers.
 pub(super) fn prepare_core(hub: &Hub, retention: Retention, mesh: &MeshConfig) {
-    let today = clock::calendar().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let today = Duration::from_millis(clock::unix_millis());
+    if mesh.licensing.limits() {
+        hub.set_seat_obstacle(SeatStatus::Pending.obstacle());
+    }
     hub.with(|core, now| {
         core.set_calendar(today, now);
         retention.apply(core, now);
-        core.keep_min_nodes(super::MemberSettings::of(mesh).kept_nodes);
+        core.set_member_rules(super::MemberSettings::of(mesh).rules, now);
         if !mesh.seeds.is_empty() || !mesh.discoveries.is_empty() || mesh.backplane.is_some() {
             core.expect_peers(now);
         }

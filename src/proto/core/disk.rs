@@ -11,9 +11,9 @@ use crate::{
     id::{MessageId, PushKey, Seq, SessionId},
     proto::{
         Durability, Position, Recorded, Work,
-        duties::schedules::Schedules,
+        condition::sync_state::Awaited,
         progress::Report,
-        replication::{disk::Disk, sync_state::Awaited},
+        replication::disk::Disk,
         wire::{Frame, SnapshotPart},
     },
 };
@@ -71,14 +71,21 @@ impl Core {
         self.age_loaded_messages(now, |id| replay.age_of(id), now);
         self.retire_dead_nodes(now); // A node in a crash loop does not live until its first sweep.
         if *self.replica.known() != Position::new() {
-            self.sync.wait_for(Awaited::Peers, now);
+            self.condition.sync.wait_for(Awaited::Peers, now);
         }
         self.set_now(now);
         self.flight_recorder.handle_missed();
-        if let Some(today) = self.calendar.at(now) {
-            Schedules::restore_ages(&mut self.replica, |id| replay.stored_for(id), today, now);
-        }
+        self.schedules.handle_loaded(
+            self.replica.records(),
+            |id| replay.stored_for(id),
+            self.calendar,
+            now,
+        );
         self.handle_changes(now);
+        if self.members.records.is_empty() {
+            self.date_loaded_timers(now); // No peer will say whether this node's clock is right.
+        }
+        self.refresh_condition(now);
     }
 
     /// Enables storing operations on a disk. No operation counts as durable yet.

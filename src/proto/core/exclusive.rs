@@ -9,10 +9,12 @@ use super::{Core, Refused};
 use crate::{
     id::MessageId,
     proto::{
-        LeaseState, Op, Position, ReaderKey, Record, Selection, StartAt, SubscriptionKey,
+        Act, LeaseState, Op, Position, ReaderKey, Record, Selection, StartAt, SubscriptionKey,
+        condition::sync_state::is_stored_by_most,
         duties::{
+            Duty,
             exclusives::Exclusives,
-            lease::{Lease, LeaseAction, LeaseHolder, LeaseRank},
+            lease::{Answers, Lease, LeaseAction, LeaseHolder, LeaseRank},
             reader_record::ReaderRecord,
         },
         readers::durable_readers::DurableReaders,
@@ -75,7 +77,7 @@ impl Core {
         topics: &Selection,
         now: Instant,
     ) -> Result<bool, Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Write)?;
         self.release_ended_leases(now);
         let record = DurableReaders::record_in(self.replica.records(), topics, name).record();
         let record_exists = self.replica.records().get(&record).is_some();
@@ -90,11 +92,6 @@ impl Core {
         self.exclusives.expect_peers(now);
     }
 
-    /// Gives this node's exclusive subscriptions no further message, because the node is about to leave.
-    pub fn end_exclusives(&mut self) {
-        self.subscriptions.is_node_stopping = true;
-    }
-
     /// Returns whether an exclusive subscription has a message that the application has not confirmed.
     pub fn is_handling_exclusively(&self) -> bool {
         self.subscriptions.are_handling()
@@ -106,7 +103,7 @@ impl Core {
     /// pause.
     pub fn lease_state(&self, key: SubscriptionKey) -> LeaseState {
         match self.exclusives.held(key) {
-            Some(_) if self.now.is_some_and(|now| !self.may_use_lease(now)) => LeaseState::InDoubt,
+            Some(_) if !self.impediments().allows(Act::RunJob) => LeaseState::InDoubt,
             Some(rank) => LeaseState::Holding { epoch: rank.epoch(self.id) },
             None => LeaseState::Waiting,
         }
@@ -162,24 +159,27 @@ impl Core {
     /// The lease is the right to be the only reader. `lease_record` is its replicated record, if there is one.
     fn choose_reader(&mut self, key: SubscriptionKey, name: &ReaderKey, now: Instant) {
         let lease_record = ReaderRecord::read(name, &self.replica);
-        let (holder, node_rank) = (
-            self.exclusives.holder(lease_record.as_ref(), &self.replica, &self.peers, now),
-            self.peers.liveness.rank(&name.record().to_string()),
-        );
-        let is_below_minimum = self.is_below_minimum();
-        let Some(lease) = self.exclusives.lease(key) else { return };
-        if is_below_minimum {
-            *lease = Lease::default();
-            return self.subscriptions.wait(key);
+        let holder = self.exclusives.holder(lease_record.as_ref(), &self.replica, &self.peers, now);
+        let own = self.lasting_impediments();
+        let better = Vec::from_iter(self.duties.better(own, Act::TakeJob, &self.peers));
+        let must_yield = holder == LeaseHolder::This
+            && own.yields(Act::KeepJob)
+            && self.exclusives.has_new_rival(key, &better);
+        if must_yield || !own.allows(Act::KeepJob) {
+            let own_record = lease_record.filter(|_| holder == LeaseHolder::This);
+            return self.give_up_lease(key, name, own_record.map(|(_, value)| value), now);
         }
-        let is_answered = lease
-            .pending_request_id()
-            .is_some_and(|id| self.peers.have_answered(id, self.replica.applied()));
-        let action = lease.decide(holder, node_rank, is_answered, now);
+        let node_rank = self.rank(Act::TakeJob, Duty::named(&name.record().to_string()), now);
+        let Some(lease) = self.exclusives.lease(key) else { return };
+        let answers = match lease.pending_request_id() {
+            Some(id) if self.peers.have_answered(id, self.replica.applied()) => Answers::All,
+            Some(id) if is_stored_by_most(id, &self.peers) => Answers::Most,
+            _ => Answers::Few,
+        };
+        let action = lease.decide(holder, node_rank, answers, now);
         if lease.pending_request_id().is_some() {
             self.exclusives.unanswered.insert(name.clone());
         }
-        let may_request = !self.leaving && self.may_use_lease(now) && !self.holds_duties();
         let is_reading = self.subscriptions.reading_from(key).is_some();
         if matches!(action, LeaseAction::Wait | LeaseAction::Request)
             && (is_reading || holder == LeaseHolder::Other)
@@ -187,7 +187,8 @@ impl Core {
             self.subscriptions.wait(key);
         }
         match (action, lease_record) {
-            (LeaseAction::Request, lease_record) if may_request => {
+            (LeaseAction::Request, lease_record) => {
+                self.exclusives.note_declined(key, better);
                 self.request_lease(key, name, lease_record.map(|(_, value)| value), now)
             }
             (LeaseAction::Begin, Some((_, value))) => {
@@ -198,7 +199,7 @@ impl Core {
             }
             (LeaseAction::Wait, None)
                 if holder == LeaseHolder::Nobody
-                    && may_request
+                    && node_rank.is_some()
                     && self.try_make_room_for_reader(now) =>
             {
                 // Record this subscription's start position, so that the first reader, on any node, does not begin
@@ -208,6 +209,25 @@ impl Core {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Makes the subscription `key` wait. If this node has the lease by `own_record`, another may continue at once.
+    fn give_up_lease(
+        &mut self,
+        key: SubscriptionKey,
+        name: &ReaderKey,
+        own_record: Option<ReaderRecord>,
+        now: Instant,
+    ) {
+        let handled = self.subscriptions.reading_from(key).cloned();
+        if let Some(lease) = self.exclusives.lease(key) {
+            *lease = Lease::default();
+        }
+        self.subscriptions.wait(key);
+        if let Some(record) = own_record {
+            let handled = handled.unwrap_or_else(|| record.furthest());
+            self.write_reader_position(name, handled, LeaseUse::Free, now);
         }
     }
 
@@ -276,20 +296,19 @@ impl Core {
         now: Instant,
     ) {
         let Some(mut handled) = self.subscriptions.reading_from(key).cloned() else { return };
-        let Some(lease) = self.exclusives.lease(key) else { return };
-        if self.leaving && self.subscriptions.is_waiting(key) {
-            *lease = Lease::default();
-            self.subscriptions.wait(key);
-            return self.write_reader_position(name, handled, LeaseUse::Free, now);
+        let is_leaving = !self.is_able_to(Act::Record);
+        if is_leaving && self.subscriptions.is_waiting(key) {
+            return self.give_up_lease(key, name, Some(recorded), now);
         }
+        let Some(lease) = self.exclusives.lease(key) else { return };
         let Some(rank) = lease.held() else { return };
         let may_be_outranked = lease.is_outdated() || recorded.epoch > rank.epoch(self.id);
         let number = rank.number();
         let interval = if handled == recorded.handled { RENEW_EVERY } else { REPORT_EVERY };
-        let is_final_report = self.leaving && handled != recorded.handled;
+        let is_final_report = is_leaving && handled != recorded.handled;
         let is_requested_alone = record.number < number;
         let has_won = !is_requested_alone || !self.peers.liveness.is_alone() && self.is_caught_up();
-        let may_request = !self.leaving && self.may_use_lease(now);
+        let may_request = !is_leaving && self.may(Act::RunJob, now);
         let have_others_read_further = handled.merge(&recorded.ahead);
         if have_others_read_further {
             self.subscriptions.skip_to(key, handled.clone(), &self.replica);

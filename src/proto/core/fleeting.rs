@@ -1,7 +1,7 @@
 //! Routes fleeting messages, which are never stored, to connected clients and to their nodes.
 
 use super::{Core, Lane, Refused, check_message};
-use crate::proto::Fleeting;
+use crate::proto::{Act, Fleeting};
 
 /// How many sessions of a topic are scanned to find the nodes that need a message. If there are more, all nodes get it.
 const MAX_SCANNED_SESSIONS: usize = 256;
@@ -14,7 +14,7 @@ impl Core {
     ///
     /// [`Refused`]: nothing was sent.
     pub fn publish_fleeting(&mut self, message: &Fleeting) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Write)?;
         check_message(message.entry.message(), message.entry.to())?;
         let topic = message.entry.topic();
         if self.is_closed(topic) {

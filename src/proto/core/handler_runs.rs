@@ -81,6 +81,6 @@ impl Core {
     ) -> Result<MessageId, Refused> {
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         let cause = OwnKey::gap(&id.to_string());
-        self.publish_because(topic, Recipients::only([]), Entry::gap_for(to), Some(cause), now)
+        self.publish_own(topic, Recipients::only([]), Entry::gap_for(to), Some(cause), now)
     }
 }

@@ -6,7 +6,7 @@ use super::Core;
 use crate::{
     id::{SessionId, TopicName},
     proto::{
-        Holder, Threshold,
+        Holder, Impediment, Threshold,
         limits::{CoreLimits, Refused},
     },
 };
@@ -26,12 +26,13 @@ impl Core {
         }
         self.peers.tails.shrink(&self.limits);
         self.handle_changes(now);
+        self.refresh_condition(now);
     }
 
     /// Makes this node refuse new work, because it is about to leave and peers might not receive that work.
     /// Once [`has_handed_over`](Self::has_handed_over) is true, peers have everything accepted earlier.
     pub fn begin_leaving(&mut self) {
-        self.leaving = true;
+        self.condition.report_for_good(Impediment::Leaving);
         if let Some(now) = self.now {
             self.check_exclusives(now); // Their last positions belong to what is handed over.
         }
@@ -39,11 +40,6 @@ impl Core {
         self.peers.await_copies(usize::MAX, self.replica.applied());
         // Sweep at once, so that other nodes can take over this node's duties.
         self.sweeps.set(self.now.or_else(|| self.sweeps.due()));
-    }
-
-    /// Returns an error if this node is about to leave.
-    pub(super) fn check_not_leaving(&self) -> Result<(), Refused> {
-        if self.leaving { Err(Refused::Leaving) } else { Ok(()) }
     }
 
     /// Returns whether a client may connect under the limit of sessions. At the limit, it may only resume: `asked` must

@@ -10,8 +10,9 @@ use super::{Core, Lane};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        Op, Position,
-        replication::{peers::Source, sync_state::Awaited, uptime::PRECISION},
+        Op, Position, Stage,
+        condition::sync_state::Awaited,
+        replication::{peers::Source, uptime::PRECISION},
         wire::{Encoded, Frame},
     },
 };
@@ -38,10 +39,13 @@ impl Core {
         self.audiences.departures.handle_link(peer, &have, &self.replica, now);
         // The peer may know that the messages which it is about to send are handled.
         let has_read_alone = !self.exclusives.is_empty() && self.peers.linked().is_empty();
-        if has_read_alone && !self.sync.is_waiting() && !self.replica.applied().includes(&have) {
-            self.sync.wait_for(Awaited::Peers, now);
+        if has_read_alone
+            && !self.condition.is_catching_up()
+            && !self.replica.applied().includes(&have)
+        {
+            self.condition.sync.wait_for(Awaited::Peers, now);
         }
-        self.sync.handle_link(peer, &have);
+        self.condition.sync.handle_link(peer, &have);
         self.members.handle_link(peer, &self.peers.liveness);
         // The peer needs a snapshot, and its sessions may arrive here before that snapshot is sent.
         if self.peers.tails.has_dropped(MessageId::new(self.id, have.get(self.id))) {
@@ -52,12 +56,13 @@ impl Core {
         if let Some(peer) = self.peers.get_mut(peer) {
             peer.had_operations_before_us =
                 *self.replica.known() == Position::new() && peer.have != Position::new();
-            peer.own_backlog = self.sync.startup.is_done().then(|| self.replica.applied().clone());
+            peer.own_backlog =
+                (self.condition.stage() == Stage::Done).then(|| self.replica.applied().clone());
         }
         self.announce_needs();
         self.peers.push_control(peer, Encoded::answers_queries());
         self.waits.handle_peers_changed(now);
-        self.peers.push_control(peer, Encoded::tick(&self.disk.uptime.for_peer(now)));
+        self.send_tick(peer, now);
         let grace_periods = self.audiences.departures.grace_periods(&self.replica, now);
         if !grace_periods.is_empty() {
             self.peers.push_control(peer, Encoded::grace_periods(&grace_periods));
@@ -84,11 +89,9 @@ impl Core {
             if is_new {
                 self.waits.handle_peers_changed(now);
                 self.peers.handle_newcomer(node, &self.replica, now);
-                let live = self.peers.liveness.live().len();
-                self.sync.minority.handle_found(node, live, self.limits.session_kept, now);
             }
             if self.peers.liveness.silent.contains(&node) && !self.is_linked(node) {
-                self.sync.handle_return(node);
+                self.condition.sync.handle_return(node);
             }
             self.peers.handle_live(node);
             let is_alive = true;
@@ -96,9 +99,6 @@ impl Core {
             self.reinstate_origin(node);
             let is_return_awaited = false; // No peer was lost.
             self.handle_live_peers_changed(is_return_awaited, now);
-            if is_new {
-                self.check_minimum_reached(now);
-            }
             self.sweeps.soon(now);
         }
     }
@@ -111,21 +111,19 @@ impl Core {
     /// Handles the loss of a node: adopts its sessions, fetches its missing operations from other peers, and rechecks
     /// all that waited for it. If the node may return, only some of its sessions are adopted at first.
     fn handle_node_lost(&mut self, node: NodeId, loss: Loss, now: Instant) {
-        if self.sync.has_unnoticed_pause(now) {
-            self.check_pause(now); // Without its last peer, this node would not notice a pause.
-        }
+        self.notice_pause(now); // Without its last peer, this node would not notice a pause.
         self.queues.note_news();
         // A node that this one has never met has stored nothing for it, so nothing waits for its return.
         let is_return_awaited = loss == Loss::MayReturn && self.peers.liveness.is_live(node);
         self.replica.set_alive(node, node == self.id);
         if is_return_awaited {
             self.peers.liveness.silent.insert(node);
-            self.sync.minority.handle_lost(node, &self.limits, now);
             self.orphans.doubt(node, self.limits.at_once.get(), now);
         }
         let is_newly_dead = self.peers.liveness.handle_dead(node, now);
         if is_newly_dead {
             self.waits.handle_peers_changed(now);
+            self.handle_live_peers_changed(is_return_awaited, now);
             self.report_closes_missed_by(node, now);
             self.adopt_orphans(now);
             // Exchange positions now: clients may wait for operations of the lost node that only one survivor
@@ -133,7 +131,6 @@ impl Core {
             self.peers.confirm_now();
             self.peers.pull_missing(&self.replica, now);
             self.watches.handle_nodes(&self.peers);
-            self.handle_live_peers_changed(is_return_awaited, now);
             self.advance_due_waits(now);
             self.check_exclusives(now);
             self.sweeps.soon(now);
@@ -143,9 +140,7 @@ impl Core {
     /// Handles a frame from `peer`, by passing it to the part of the core that it concerns. First checks whether this
     /// node's process was paused, so that the frame is not handled as if the node were up to date.
     pub fn handle_frame(&mut self, peer: NodeId, frame: Frame, now: Instant) {
-        if self.sync.has_unnoticed_pause(now) {
-            self.check_pause(now);
-        }
+        self.notice_pause(now);
         self.update_ledger_freshness(now);
         let Some(peer_state) = self.peers.get_mut(peer).filter(|peer| peer.linked) else {
             return; // It was still on its way when the link went down.
@@ -184,10 +179,11 @@ impl Core {
                 if let Some((loaded_at, missed)) = self.disk.uptime.handle_peer(tick, now) {
                     self.age_loaded_messages(loaded_at, |_| missed, now);
                 }
+                self.handle_peer_clock(peer, tick, now);
             }
             Frame::Goodbye => {
+                self.mark_member_left(peer, now); // First, so that it never counts as absent.
                 self.handle_node_lost(peer, Loss::Stopped, now);
-                self.mark_member_left(peer, now);
             }
             Frame::GracePeriods(periods) => {
                 let grace = self.limits.presence_grace;
@@ -241,19 +237,48 @@ impl Core {
             let linked_at = self.peers.get(node).and_then(|peer| peer.linked_at);
             linked_at.is_some_and(|since| now >= since + patience)
         };
-        self.sync.lacked_backlogs(&self.peers.liveness, &self.replica).any(is_old)
+        self.condition.sync.lacked_backlogs(&self.peers.liveness, &self.replica).any(is_old)
     }
 
-    /// Returns the peers that are ahead of this node, each with the start of its link. Such a peer has all that this
-    /// node had then, and this node lacks a part of what the peer had. So two nodes are never ahead of each other.
+    /// Returns how many peers have a working link to this node.
     #[cfg(feature = "node")]
-    pub(crate) fn peers_ahead(&self) -> impl Iterator<Item = (NodeId, Instant)> {
-        self.sync.lacked_backlogs(&self.peers.liveness, &self.replica).filter_map(|node| {
-            let peer = self.peers.get(node)?;
-            let mut own_backlog = peer.own_backlog.clone()?;
-            self.replica.strip(&mut own_backlog);
-            peer.have.includes(&own_backlog).then_some((node, peer.linked_at?))
-        })
+    pub(crate) fn linked_peers(&self) -> usize {
+        self.peers.iter().filter(|(_, peer)| peer.linked && !peer.unreachable).count()
+    }
+
+    /// Returns how many bytes have arrived of the largest snapshot that a linked peer is sending.
+    #[cfg(feature = "node")]
+    pub(crate) fn incoming_snapshot_bytes(&self) -> usize {
+        let linked = self.peers.iter().filter(|(_, peer)| peer.linked && !peer.unreachable);
+        let snapshots = linked.filter_map(|(_, peer)| peer.arriving.as_ref());
+        snapshots.map(|snapshot| snapshot.kept_bytes()).max().unwrap_or(0)
+    }
+
+    /// Returns whether this node has no link, although a peer may be alive: it counts as live, or went silent a short while ago.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_cut_off(&self, now: Instant) -> bool {
+        let liveness = &self.peers.liveness;
+        let may_live =
+            !liveness.is_alone() || liveness.has_lost_peer_within(self.limits.dead_kept, now);
+        self.linked_peers() == 0 && may_live
+    }
+
+    /// Notes that a dead node will not return. Gossip may report a node's death although the node has said goodbye.
+    #[cfg(feature = "node")]
+    pub(crate) fn record_departure(&mut self, node: NodeId) {
+        self.peers.liveness.silent.remove(&node);
+    }
+
+    /// Returns how many kept messages and unhandled pushes no peer is known to have. Peers that have stopped answering
+    /// still count as having their copies. Messages of retired nodes (`is_past`) are left out.
+    #[cfg(feature = "node")]
+    pub(crate) fn unreplicated_count(&self) -> usize {
+        let is_unreplicated = |id| !self.peers.iter().any(|(_, peer)| peer.have.covers(id));
+        let entries = self.replica.topics().iter().flat_map(|(_, topic)| topic.log.iter());
+        let messages = entries.filter(|entry| !entry.is_past).map(|entry| entry.id);
+        let inboxes = self.replica.shared().values().map(|session| &session.inbox);
+        let pushes = inboxes.flat_map(|inbox| inbox.open()).map(|push| push.id);
+        messages.chain(pushes).filter(|&id| is_unreplicated(id)).count()
     }
 
     /// Returns whether every linked peer has stored this node's whole journal, and the other journals up to
@@ -476,6 +501,7 @@ impl Core {
         self.peers.confirm(is_urgent, now);
         self.check_doubts(now);
         self.handle_changes(now);
+        self.check_catch_up(now);
         self.apply_unblocked_reports(origin, now);
         self.waits.handle_applied(&self.replica, now);
         self.advance_due_waits(now);

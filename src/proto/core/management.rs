@@ -9,7 +9,7 @@ use super::{AttachmentKey, Core, CoreEvent, Ended, Refused};
 use crate::{
     id::{MessageId, NodeId, Principal, SessionId, TopicName},
     proto::{
-        CloseReason, Detachment, Dismissal, Dismissed, Op, Recheck, Recipients, RecordKey,
+        Act, CloseReason, Detachment, Dismissal, Dismissed, Op, Recheck, Recipients, RecordKey,
         SessionRecord, TopicKey, sessions::dismissal::Consequence, wire::marks::SessionFlag,
     },
 };
@@ -27,7 +27,7 @@ impl Core {
         from: Recipients,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         let log = self.replica.topics().by_name(topic).map(|topic| &topic.log);
         let withdrawal = log.and_then(|log| log.withdrawal(id, &from)).ok_or(Refused::NoMessage)?;
         if withdrawal.named > Recipients::MAX_NAMED {
@@ -50,7 +50,7 @@ impl Core {
         is_closed: bool,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         let closures = self.replica.closures();
         if closures.are_closed(topic) == is_closed {
             return Ok(());
@@ -72,7 +72,7 @@ impl Core {
     ///
     /// [`Refused`]: nothing happened.
     pub fn resume(&mut self, topic: &TopicName, now: Instant) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         let session = topic.private_session();
         if session.is_some_and(|session| self.replica.session(session).is_none()) {
             return Err(Refused::NoSession);
@@ -89,7 +89,7 @@ impl Core {
     ///
     /// [`Refused`]: nothing happened.
     pub fn dismiss(&mut self, dismissal: Dismissal, now: Instant) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         // The leaves come first, so that the owners of these sessions do not end the channels a second time.
         for (session, consequence) in dismissal.consequences(&self.replica) {
             if let Consequence::Leaves(topic) = consequence {
@@ -113,7 +113,7 @@ impl Core {
         dismissal: &Dismissal,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         for (session, consequence) in dismissal.consequences(&self.replica) {
             match consequence {
                 Consequence::Ends if session == spared => self.spare(session, now)?,
@@ -179,7 +179,7 @@ impl Core {
     ///
     /// [`Refused`]: nothing happened.
     pub fn recheck(&mut self, user: &Principal, now: Instant) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         let id = MessageId::new(self.id, self.replica.applied().get(self.id));
         let recheck = Recheck { id, user: user.name_only() };
         let sessions: Vec<_> = self.replica.people().sessions_of(user).collect();
@@ -219,7 +219,7 @@ impl Core {
     }
 
     fn mark_rechecked(&mut self, session: SessionId, recheck: &Recheck, now: Instant) {
-        if !self.leaving {
+        if self.is_able_to(Act::Record) {
             self.set_flag(session, SessionFlag::Rechecked(recheck.id), now);
         }
     }

@@ -8,7 +8,7 @@ use super::{Core, Refused};
 use crate::{
     id::{MessageId, SessionId, SortKey, TopicName},
     proto::{
-        MapUsage, Op, Recipients,
+        Act, MapUsage, Op, Recipients,
         maps::{Repair, Write},
         wire::{
             MAX_MESSAGE_BYTES,
@@ -44,7 +44,7 @@ impl Core {
         now: Instant,
     ) -> Result<MessageId, MapRefused> {
         let name = EntryName::new(topic, key);
-        self.check_not_leaving().map_err(MapRefused::Topic)?;
+        self.check(Act::Write).map_err(MapRefused::Topic)?;
         if let Some(value) = value {
             let bytes = value.len() + EVENT_BYTES;
             if bytes > MAX_MESSAGE_BYTES {

@@ -20,7 +20,7 @@ use std::time::Instant;
 use crate::{
     id::{NodeId, SessionId, TopicName},
     proto::{
-        AttachmentKey, Choice, Core, CoreEvent, Gap, Membership, Op, Position, Refused,
+        Act, AttachmentKey, Choice, Core, CoreEvent, Gap, Membership, Op, Position, Refused,
         SessionState,
     },
 };
@@ -77,7 +77,7 @@ impl Core {
         from: Option<Position>,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         let claim = self.replica.session(session).ok_or(Refused::NoSession)?.claim;
         if self.is_spared(session) {
             return Err(Refused::NoSession);
@@ -172,7 +172,7 @@ impl Core {
         reason: &str,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         self.replica.session(session).ok_or(Refused::NoSession)?;
         if self.replica.is_member(session, topic) {
             let until = self.replica.topics().end_of(topic, self.replica.applied());
@@ -228,7 +228,7 @@ impl Core {
         reason: Option<&str>,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         let member = self.replica.membership(session, topic);
         let Some(member) = member.filter(|member| member.is_gated()) else { return Ok(()) };
         let (choice, is_open) = (member.choice, member.until.is_none());

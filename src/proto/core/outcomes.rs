@@ -5,7 +5,7 @@ use std::{mem::take, sync::Arc, time::Instant};
 use super::Core;
 use crate::{
     id::{Cause, PushKey, SessionId, TopicName},
-    proto::{AttachmentKey, Batch, CallOutcome, Op, Position},
+    proto::{Act, AttachmentKey, Batch, CallOutcome, Op, Position},
 };
 
 /// After so many confirmed outcomes, peers learn of them with the next call. Otherwise they do once a second.
@@ -35,7 +35,7 @@ impl Core {
             self.announce_confirmed_outcomes(now);
         }
         // A session that ends with this push would take its outcomes along.
-        let may_travel_with_record = !self.leaving
+        let may_travel_with_record = self.is_able_to(Act::Record)
             && self.pushes.close_reason(session).is_none()
             && self.replica.has_room_for_outcome(session, key, &outcome);
         if may_travel_with_record {
@@ -100,7 +100,7 @@ impl Core {
 
     /// Lets all nodes free the outcomes that clients have confirmed here.
     pub(super) fn announce_confirmed_outcomes(&mut self, now: Instant) {
-        if self.leaving {
+        if !self.is_able_to(Act::Record) {
             return;
         }
         self.outcomes.confirmed_outcomes = 0;

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Instant};
 use super::{Core, Refused};
 use crate::{
     id::{Principal, SessionId, TopicName},
-    proto::{Audience, AudienceKey, Op, Person, Presence},
+    proto::{Act, Audience, AudienceKey, Op, Person, Presence},
 };
 
 impl Core {
@@ -80,7 +80,7 @@ impl Core {
         value: Option<&str>,
         now: Instant,
     ) -> Result<(), Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Record)?;
         let record = self.replica.session(session).ok_or(Refused::NoSession)?;
         let current = self.replica.attributes(session).ok_or(Refused::NoSession)?;
         // The same value counts as a change if another session of the user has set a different one since.

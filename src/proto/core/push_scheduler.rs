@@ -12,13 +12,12 @@ use crate::{
     id::{MessageId, PushKey, Seq, SessionId},
     message::Message,
     proto::{
-        AttachmentKey, Core, CoreEvent, Op, OpenPush, Parting, PushFacts, PushQueue,
+        Act, AttachmentKey, Core, CoreEvent, Op, OpenPush, Parting, PushFacts, PushQueue,
         pushing::{
             fence::{Fence, Missing},
             queues::{self, ChannelTopics},
             runner::Runner,
         },
-        replication::sync_state::Freshness,
         wire::marks::CallMark,
     },
 };
@@ -29,8 +28,6 @@ pub(super) struct Scheduling {
     pub(super) topics: ChannelTopics,
     /// The number of this node's last run.
     last_run: Seq,
-    /// True if this node leaves further pushes to its peers.
-    is_stopped: bool,
 }
 
 /// A push that this node has begun.
@@ -66,7 +63,7 @@ impl Core {
     /// - This node is about to leave, so the next owner calls its handler.
     /// - This node does not know yet what other nodes have done for the session. An event follows later.
     /// - An earlier owner's handler is still running a push. An event follows later.
-    /// - This node has too few peers, or an old store has left the push open. An event follows later.
+    /// - This node has stopped, or an old store has left the push open. An event follows later.
     ///
     /// A handler that receives one push at a time receives them in the order in which the client sent them,
     /// even if another node owned the session for a while. On every node, the handler's operations for this
@@ -180,7 +177,7 @@ impl Core {
     /// Gives up this node's run of a push, so that the session's owner can begin the push again.
     pub(crate) fn resign_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         if let Some(runner) = self.replica.take_runner(session, key)
-            && !self.leaving
+            && self.is_able_to(Act::Record)
         {
             let key = CallMark::Resigned(runner).key();
             self.commit(Op::Handled { session, key, outcome: None }, now);
@@ -200,9 +197,7 @@ impl Core {
     /// connection once it may deliver messages again. Reports the unhandled pushes to the hub again once the fence is
     /// passed or such a run has ended.
     pub(super) fn advance_wait(&mut self, session: SessionId, now: Instant) {
-        if self.sync.has_unnoticed_pause(now) {
-            self.check_pause(now); // A pause must not count as a wait for an answer.
-        }
+        self.notice_pause(now); // A pause must not count as a wait for an answer.
         let claim = self.replica.session(session).map(|record| record.claim);
         let Some(claim) = claim.filter(|claim| claim.node == self.id) else { return };
         let Some(wait) = self.waits.get(session) else { return };
@@ -266,10 +261,10 @@ impl Core {
         }
     }
 
-    /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so while this node is
-    /// not [current](Freshness), until all peers have answered for that session.
+    /// Returns whether other nodes may have run a session's pushes without this one knowing. That is so while this node may
+    /// not [trust](Act::Trust) its replica, until all peers have answered for that session.
     pub(super) fn is_in_doubt(&mut self, session: SessionId, now: Instant) -> bool {
-        if self.freshness(now) == Freshness::Current {
+        if self.may(Act::Trust, now) {
             return false;
         }
         self.check_pause(now); // No answer from before a pause counts.
@@ -298,11 +293,6 @@ impl Core {
         self.waits.overdue.take()
     }
 
-    /// Lets this node begin no further push that a peer could run instead, because it is about to shut down.
-    pub(crate) fn stop_beginning_pushes(&mut self) {
-        self.scheduling.is_stopped = true;
-    }
-
     pub(super) fn queue_of(&self, push: &OpenPush) -> PushQueue {
         self.scheduling.topics.queue_of_open(push)
     }
@@ -319,18 +309,11 @@ impl Core {
         runs.filter_map(move |(key, _)| self.replica.open_push(session, key))
     }
 
-    /// Returns whether this node may begin a push: it owns the session, is not leaving, and has passed the fence, and no
-    /// other node runs a push of that queue. Raises the fence if this node is in doubt.
-    ///
-    /// A node that is stopping still begins requests, but leaves the pushes for handlers to its peers, if it has any.
+    /// Returns whether this node may begin a push: it owns the session, holds nothing of that queue back, and has
+    /// passed the fence, and no other node runs a push of that queue. Raises the fence if this node is in doubt.
     fn may_begin_push(&mut self, session: SessionId, queue: PushQueue, now: Instant) -> bool {
-        let is_request = queue == PushQueue::Requests;
-        let is_stopping =
-            self.scheduling.is_stopped && !is_request && !self.peers.linked().is_empty();
-        if self.replica.owner(session) != Some(self.id) || self.leaving || is_stopping {
-            return false;
-        }
-        if self.try_hold_queue(session, queue, now) {
+        if self.replica.owner(session) != Some(self.id) || self.try_hold_queue(session, queue, now)
+        {
             return false;
         }
         self.raise_fence_if_in_doubt(session, now);
@@ -338,7 +321,7 @@ impl Core {
         let Some(wait) = self.waits.get_mut(session) else { return true };
         let must_wait = is_taken || wait.fence.is_some();
         // Note that a handler is kept waiting, which is worth a warning if it lasts.
-        wait.is_held |= must_wait && !is_request;
+        wait.is_held |= must_wait && queue != PushQueue::Requests;
         !must_wait
     }
 

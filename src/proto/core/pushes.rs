@@ -11,7 +11,7 @@ use crate::{
     id::{PushKey, SessionId},
     message::Message,
     proto::{
-        CloseReason, Durability, Inbox, Op, PostKey, PushFacts, PushQueue, Recipients, Threshold,
+        Act, CloseReason, Inbox, Op, PostKey, PushFacts, PushQueue, Recipients, Threshold,
         pushing::pushes::UnacknowledgedPush,
     },
 };
@@ -70,10 +70,10 @@ impl Core {
         };
         let unstored = self.attachments.get(attachment).map_or(0, |attachment| attachment.unstored);
         let is_flooding = Threshold::UnstoredPushes.is_crossed_if(unstored >= MAX_UNSTORED);
-        if self.leaving || self.is_taking_over(session) || is_flooding {
+        if self.is_taking_over(session) || is_flooding || !self.is_able_to(Act::Record) {
             return Push::Later;
         }
-        if self.lacks_peers() {
+        if !self.is_able_to(Act::Acknowledge) {
             self.ask_to_reconnect(attachment, now);
             return Push::Later;
         }
@@ -88,7 +88,7 @@ impl Core {
             let is_closing = (self.replica.deferred_close(session).is_some()
                 || self.is_spared(session))
                 && key.answered().is_none();
-            let must_wait = !inbox.has_room() || is_closing || self.is_waking(now);
+            let must_wait = !inbox.has_room() || is_closing || !self.may(Act::Accept, now);
             if must_wait || Threshold::PeerLag.is_crossed_if(is_throttled) {
                 self.pushes.wait_for_room(session, attachment);
                 return Push::Later;
@@ -126,8 +126,8 @@ impl Core {
         let is_closing = self.is_ending(session)
             || self.replica.deferred_close(session).is_some()
             || self.is_spared(session);
-        let is_unsure = self.is_taking_over(session) || self.is_waking(now);
-        if is_closing || is_unsure || self.leaving || self.lacks_peers() {
+        let may_accept = self.may(Act::Accept, now) && self.is_able_to(Act::Acknowledge);
+        if is_closing || self.is_taking_over(session) || !may_accept {
             return;
         }
         for (key, message) in pushes {
@@ -197,7 +197,7 @@ impl Core {
     /// operations of the handler may have been refused by then, so the next owner's handler receives the push
     /// again.
     pub fn finish_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
-        if self.leaving {
+        if !self.is_able_to(Act::Record) {
             return;
         }
         if self.replica.open_push(session, key).is_some() {
@@ -209,7 +209,7 @@ impl Core {
     /// Marks a push key as handled in a session, although the client has not sent that push.
     pub fn note_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         let is_new = |inbox: &Inbox| !inbox.has(key, now);
-        if !self.leaving && self.replica.inbox(session).is_some_and(is_new) {
+        if self.is_able_to(Act::Record) && self.replica.inbox(session).is_some_and(is_new) {
             self.commit(Op::Handled { session, key: key.clone(), outcome: None }, now);
         }
     }
@@ -262,18 +262,18 @@ impl Core {
         let durability = self.limits.durability;
         let are_enough = self.peers.awaited_copies(durability) >= durability.peers();
         self.pushes.handle_peers(are_enough, may_return, now);
+        self.refresh_condition(now);
         self.acknowledge_pushes(now);
     }
 
     /// Acknowledges the pushes that have reached the configured durability.
     ///
-    /// If strict durability needs more peers than there are, no waiting push is acknowledged. Their clients are asked
-    /// to reconnect instead.
+    /// If this node may not acknowledge them, their clients are asked to reconnect instead.
     pub(super) fn acknowledge_pushes(&mut self, now: Instant) {
         if !self.pushes.has_unstored_pushes() {
             return;
         }
-        if self.lacks_peers() {
+        if !self.is_able_to(Act::Acknowledge) {
             for UnacknowledgedPush { attachment, post, .. } in self.pushes.take_unstored() {
                 if let Some(post) = post {
                     let acknowledgement = None;
@@ -308,13 +308,6 @@ impl Core {
         }
     }
 
-    /// Returns whether this node has too few peers for [`Durability::Strict`], or for a minimum that it must keep.
-    pub fn lacks_peers(&self) -> bool {
-        let live = self.peers.liveness.live().len();
-        matches!(self.limits.durability, Durability::Strict(wanted) if live < wanted)
-            || self.is_below_minimum()
-    }
-
     /// Returns whether pushes wait for their copies, because the peers that must store them are catching up.
     #[cfg(feature = "node")]
     pub(crate) fn is_stalled_by_catch_up(&self, now: Instant) -> bool {
@@ -342,7 +335,7 @@ mod tests {
     use super::*;
     use crate::{
         id::NodeId,
-        proto::{CoreLimits, Holder, Lane, Position, TailLimits, testing::start},
+        proto::{CoreLimits, Durability, Holder, Lane, Position, TailLimits, testing::start},
     };
 
     #[test]

@@ -352,7 +352,7 @@ impl Core {
             resumed && (is_last_owner_lost || session_state.session.presence != Presence::Attached);
         // The client may have given an old request up, and connected elsewhere.
         let is_request_stale =
-            waited >= ConnectionClaim::OLD_AFTER || self.sync.stale_until(now).is_some();
+            waited >= ConnectionClaim::OLD_AFTER || self.condition.sync.stale_until(now).is_some();
         let is_weak = resumed && is_request_stale;
         if self.attachments.of(session).is_some_and(|attachment| attachment.disconnects_gracefully)
         {

@@ -8,7 +8,10 @@ use super::{Core, Refused, check_message};
 use crate::{
     id::{MessageId, TopicName},
     message::Message,
-    proto::{Recipients, TimerKey, duties::schedules::ScheduleRecord},
+    proto::{
+        Act, Recipients, TimerKey,
+        duties::{Duty, schedules::ScheduleRecord},
+    },
 };
 
 impl Core {
@@ -28,7 +31,7 @@ impl Core {
         period: Option<Duration>,
         now: Instant,
     ) -> Result<MessageId, Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Write)?;
         check_message(message, &Recipients::Everyone)?;
         self.make_room_for(topic, now)?;
         if !self.replica.records().have_room(message.len()) {
@@ -58,7 +61,7 @@ impl Core {
         name: &str,
         now: Instant,
     ) -> Result<bool, Refused> {
-        self.check_not_leaving()?;
+        self.check(Act::Write)?;
         let record = TimerKey::new(topic, name).record();
         let record_exists = self.replica.records().get(&record).is_some();
         if record_exists {
@@ -79,11 +82,19 @@ impl Core {
 
     /// Returns when [`publish_due`](Self::publish_due) has something to do.
     pub(super) fn next_scheduled_message_at(&self) -> Option<Instant> {
-        let is_held = self.restoring.is_some()
-            || self.leaving
-            || self.sync.is_waiting()
-            || self.holds_duties();
-        self.schedules.next_due().filter(|_| !is_held)
+        self.schedules.next_due().filter(|_| self.is_able_to(Act::Fire))
+    }
+
+    /// Adds the time in which this node was down to the ages of the timers that it has loaded. Its peers' clocks correct
+    /// that time.
+    pub(super) fn date_loaded_timers(&mut self, now: Instant) {
+        for (key, record) in
+            self.schedules.take_loaded(self.replica.records(), &self.condition.clocks, now)
+        {
+            self.replica.apply_record(key, record);
+            self.disk.request_checkpoint();
+        }
+        self.handle_changes(now);
     }
 
     /// Publishes the messages whose time has come, if it is this node's turn. [`handle_timeout`](Self::handle_timeout)
@@ -101,9 +112,9 @@ impl Core {
                 return self.schedules.pause(now);
             }
             remaining_budget -= 1;
-            let Some(due) =
-                self.schedules.check(&name, self.replica.records(), &self.peers.liveness, now)
-            else {
+            let duty = Duty::named(&name.record().to_string());
+            let Some(rank) = self.rank(Act::Fire, duty, now) else { return };
+            let Some(due) = self.schedules.check(&name, self.replica.records(), rank, now) else {
                 continue;
             };
             let (message, idempotency_key) = (due.message.clone(), Some(due.cause()));

@@ -22,7 +22,8 @@ use super::{Core, Ended};
 use crate::{
     id::{NodeId, PushKey, SessionId},
     proto::{
-        CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold, wire::marks::SessionFlag,
+        Act, CloseReason, Closed, Detachment, Inbox, Op, Presence, Threshold,
+        wire::marks::SessionFlag,
     },
 };
 
@@ -132,7 +133,7 @@ impl Core {
         drop(open);
         let may_claim_again =
             close.claimed_at.is_none_or(|claimed_at| now >= claimed_at + OWNER_TIMEOUT);
-        if owner != self.id && !owner_will_run && may_claim_again && !self.leaving {
+        if owner != self.id && !owner_will_run && may_claim_again && self.is_able_to(Act::Adopt) {
             self.replica.note_closing_claim(session, now);
             self.adopt_session(session, Detachment::Other, now);
         }

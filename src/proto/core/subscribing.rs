@@ -7,7 +7,7 @@ use crate::proto::LeaseState;
 use crate::{
     id::TopicName,
     proto::{
-        Budget, History, HistoryReader, Page, Pattern, Position, Reading, Selection, StartAt,
+        Act, Budget, History, HistoryReader, Page, Pattern, Position, Reading, Selection, StartAt,
         SubscriptionKey, Time,
     },
 };
@@ -51,7 +51,7 @@ impl Core {
             // ends.
             return self.subscriptions.hold_back(key);
         }
-        if (self.leaving || self.subscriptions.is_node_stopping)
+        if !self.is_able_to(Act::Consume)
             && let Some(nothing) = self.subscriptions.finish(key)
         {
             return Some(nothing); // Another node continues after the handled messages.

@@ -12,9 +12,12 @@ use super::{Core, CoreEvent};
 use crate::{
     id::{NodeId, SessionId},
     proto::{
-        CloseReason, Closed, Detachment, Op, Position, Presence, SessionRecord, SlowConsumers,
-        Threshold, TopicKey, TopicLog, Topics,
-        duties::sweep_timer::{PAUSE, SWEEP_SOON},
+        Act, CloseReason, Closed, Detachment, Inbox, Op, Position, Presence, SessionRecord,
+        SlowConsumers, Threshold, TopicKey, TopicLog, Topics,
+        duties::{
+            Duty,
+            sweep_timer::{PAUSE, SWEEP_SOON},
+        },
         log::topics::Readers,
     },
 };
@@ -22,6 +25,9 @@ use crate::{
 /// The period before a node's detected death in which that node may have failed to notify handlers of closed
 /// sessions. It is longer than it takes to detect a death.
 const MISSED_CLOSE_WINDOW: Duration = Duration::from_secs(5);
+
+/// How long each node leaves an orphan to the nodes before it. They may be unable to adopt, and not have said so.
+const ADOPTION_PER_RANK: Duration = Duration::from_secs(10);
 
 /// What closing a topic costs, as steps of a slice. It changes several maps by name.
 const STEPS_TO_CLOSE_TOPIC: usize = 8;
@@ -34,7 +40,7 @@ impl Core {
         let is_urgent = self.limits.slow_consumers == SlowConsumers::Close
             || self.replica.topics().bytes() > self.limits.logs_bytes
             || self.disk.is_there()
-            || self.sync.is_waiting()
+            || self.condition.is_catching_up()
             || !self.exclusives.is_empty();
         if is_urgent { self.sweeps.soon(now) } else { self.sweeps.later(now) }
     }
@@ -47,23 +53,44 @@ impl Core {
         self.replica.topics_mut().ledger.overflow.take()
     }
 
-    /// Claims the sessions of dead nodes that are assigned to this node. It claims some at once and the
-    /// others soon, as there may be very many.
+    /// Claims the sessions that fall to this node, because their owners are dead or cannot run their pushes. It claims
+    /// some at once and the others soon, as there may be very many.
     pub(super) fn adopt_orphans(&mut self, now: Instant) {
-        if self.replica.owners().any(|owner| self.peers.is_gone(owner, &self.replica)) {
+        let is_unable =
+            |owner| self.peers.is_gone(owner, &self.replica) || self.is_stranding(owner);
+        if self.is_able_to(Act::Adopt) && self.replica.owners().any(is_unable) {
             self.adopt_orphans_after(None, now);
         }
     }
 
-    /// Returns whether the owner of a session is gone and the session is assigned to this node.
-    fn is_orphan(&self, session: &SessionRecord) -> bool {
-        self.peers.is_gone(session.claim.node, &self.replica)
-            && self.peers.liveness.is_assigned_here(session.id)
+    /// Returns whether a live peer leaves to others the pushes of the clients that have left it.
+    fn is_stranding(&self, owner: NodeId) -> bool {
+        self.duties.announced_by(owner).yields(Act::Own)
     }
 
-    /// Takes over sessions whose owner is gone and that are assigned to this node. It checks a limited number of
-    /// sessions, beginning behind `after` or with the first, and schedules the rest for later. While an owner's death
-    /// is in doubt, only some of its sessions are adopted, but always those with unhandled pushes.
+    /// Returns whether it is this node's turn to adopt a session.
+    ///
+    /// A live owner loses only a session that has open pushes and no client. Only that node has the client's request.
+    /// So the session stays if a guard would need that for one of its pushes.
+    fn is_orphan(&self, session: &SessionRecord, now: Instant) -> bool {
+        let owner = session.claim.node;
+        let rank = || self.rank(Act::Adopt, Duty::of_session(session.id), now);
+        if self.peers.is_gone(owner, &self.replica) {
+            let has_waited =
+                |rank| self.peers.liveness.is_dead_for(owner, ADOPTION_PER_RANK * rank, now);
+            return rank().is_some_and(|rank| has_waited(rank) || self.replica.is_retired(owner));
+        }
+        let can_move =
+            |inbox: &Inbox| !inbox.is_idle() && inbox.open().all(|push| push.facts.is_from_writer);
+        self.is_stranding(owner)
+            && session.presence != Presence::Attached
+            && self.replica.inbox(session.id).is_some_and(can_move)
+            && rank() == Some(0)
+    }
+
+    /// Takes over the sessions that fall to this node. It checks a limited number of sessions, beginning behind `after`
+    /// or with the first, and schedules the rest for later. While an owner's death is in doubt, only some of its
+    /// sessions are adopted, but always those with unhandled pushes.
     pub(super) fn adopt_orphans_after(&mut self, after: Option<SessionId>, now: Instant) {
         let mut orphans = Vec::new();
         let mut last_checked = after;
@@ -77,7 +104,7 @@ impl Core {
             last_checked = Some(session.id);
             let has_pushes =
                 || self.replica.inbox(session.id).is_some_and(|inbox| !inbox.is_idle());
-            if self.is_orphan(session)
+            if self.is_orphan(session, now)
                 && (has_pushes() || self.orphans.try_count_adoption(session.claim.node, now))
             {
                 orphans.push(session.id);
@@ -86,48 +113,14 @@ impl Core {
         for session in orphans {
             self.apply_deferred_reports_to(session);
             // The session may have a new owner by now, or have ended.
-            let record = self.replica.session(session).filter(|session| self.is_orphan(session));
+            let record =
+                self.replica.session(session).filter(|session| self.is_orphan(session, now));
             let Some(record) = record else { continue };
             if record.presence == Presence::Attached {
                 self.queues.push(CoreEvent::NodeDied { session: record.clone() });
             }
             self.adopt_session(session, Detachment::NodeDied, now);
         }
-    }
-
-    /// Takes over sessions of the live `owners`, which cannot run pushes: those that have open pushes and no client.
-    /// Checks a limited number of sessions behind `after`. Returns the last one that it has checked, if more follow.
-    ///
-    /// Only its owner has the request of a client. So a session stays if a guard would need that for one of its pushes.
-    #[cfg(feature = "sqlx-0_9")]
-    pub(crate) fn adopt_stranded_pushes(
-        &mut self,
-        owners: &[NodeId],
-        after: Option<SessionId>,
-        now: Instant,
-    ) -> Option<SessionId> {
-        if self.leaving || self.restoring.is_some() {
-            return None;
-        }
-        let at_once = self.limits.at_once.get();
-        let checked = Vec::from_iter(self.replica.sessions_after(after).take(at_once));
-        let last = checked.last().filter(|_| checked.len() == at_once).map(|session| session.id);
-        let can_move = |inbox: &crate::proto::Inbox| {
-            !inbox.is_idle() && inbox.open().all(|push| push.facts.is_from_writer)
-        };
-        let mut stranded = Vec::new();
-        for session in checked {
-            if let Presence::Detached(why) = session.presence
-                && owners.contains(&session.claim.node)
-                && self.replica.inbox(session.id).is_some_and(can_move)
-            {
-                stranded.push((session.id, why));
-            }
-        }
-        for (session, why) in stranded {
-            self.adopt_session(session, why, now);
-        }
-        last
     }
 
     /// Notifies handlers in place of the dead `node`. This covers the sessions that other nodes closed just
@@ -137,7 +130,7 @@ impl Core {
         let closed = self.replica.closed_for(node, now.checked_sub(MISSED_CLOSE_WINDOW));
         let missed_closes = closed.filter(|(session, closed)| {
             let has_received = closed.by.origin == node || peer.have.covers(closed.by);
-            !has_received && self.peers.liveness.is_assigned_here(session.id)
+            !has_received && self.rank(Act::Adopt, Duty::of_session(session.id), now) == Some(0)
         });
         let events = missed_closes.map(|(session, Closed { reason, .. })| {
             let session = session.clone();
@@ -186,6 +179,7 @@ impl Core {
         self.leave_closed_topics(now); // Sessions may have moved here, or joined before the close was known.
         self.replica.topics_mut().recount(self.limits.steps_at_once());
         self.enforce_limits(&stable, now);
+        self.check_clock(now);
         self.check_exclusives(now);
         self.replica.sweep_tombstones(now);
         self.sweep_maps(now);
@@ -197,7 +191,7 @@ impl Core {
         let at_once = self.limits.at_once.get();
         let report_on = |topic| self.large.report_on(topic, &self.replica, at_once);
         self.peers.continue_detours(&self.replica, self.limits.steps_at_once(), report_on);
-        self.sync.forget_backlogs(&self.replica);
+        self.condition.sync.forget_backlogs(&self.replica);
         self.handle_changes(now);
         let is_quiet = self.is_quiet();
         self.disk.record_progress(&self.replica, is_quiet, self.limits.steps_at_once(), now);
@@ -249,14 +243,14 @@ impl Core {
             return steps;
         }
         // A node that is catching up does not know yet who waits for a message.
-        let is_behind = self.sync.is_waiting() && !self.is_caught_up();
+        let is_behind = self.condition.is_catching_up() && !self.is_caught_up();
         let stable = if is_behind { &Position::new() } else { stable };
         let received_by_all = self.subscriptions.received_by_all_readers(key, &self.replica);
         self.replica.topics_mut().trim(
             key,
             received_by_all.as_ref(),
             stable,
-            self.sync.time_for_ages(now),
+            self.condition.sync.time_for_ages(now),
         );
         self.attachments.note_log_changed(key);
         let topic = self.replica.topics().get(key);
@@ -381,7 +375,7 @@ impl Core {
         let are_logs_empty = self.replica.topics().messages() == 0;
         let are_drops_reported = !self.replica.topics().ledger.events.has_drops();
         let is_alone = self.peers.is_empty();
-        let has_duties = self.exclusives.has_waiting() || self.sync.is_waiting();
+        let has_duties = self.exclusives.has_waiting() || self.condition.is_catching_up();
         are_logs_empty
             && is_alone
             && are_drops_reported

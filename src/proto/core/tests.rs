@@ -28,6 +28,7 @@ mod gaps;
 mod leases;
 mod load;
 mod management;
+mod members;
 mod partitions;
 mod presence;
 mod pushes;

@@ -48,8 +48,7 @@ impl Core {
             .replica
             .session(session)
             .is_some_and(|record| record.presence == Presence::Detached(Detachment::NodeDied));
-        let live = self.peers.liveness.live().len();
-        let of_minority = self.sync.minority.expiry_suspended_until(live, now);
+        let of_minority = self.condition.sessions_spared_until(self.limits.session_kept, now);
         let of_newcomer = self.peers.orphans_spared_until(now).filter(|_| is_orphan);
         of_minority.or(of_newcomer).filter(|_| !self.replica.is_ended(session))
     }

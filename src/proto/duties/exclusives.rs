@@ -70,13 +70,18 @@ struct Exclusive {
     /// The key of the record.
     name: ReaderKey,
     lease: Lease,
+    /// The better nodes that had left the lease to this one when it last requested it.
+    declined_by: Vec<NodeId>,
 }
 
 impl Exclusives {
     /// Adds a subscription whose record is `name`.
     pub(in crate::proto) fn insert(&mut self, key: SubscriptionKey, name: &ReaderKey) {
         self.named.entry(name.clone()).or_default().insert(key);
-        self.by_key.insert(key, Exclusive { name: name.clone(), lease: Lease::default() });
+        self.by_key.insert(
+            key,
+            Exclusive { name: name.clone(), lease: Lease::default(), declined_by: Vec::new() },
+        );
     }
 
     /// Counts a subscription that is about to be added, if it is a job.
@@ -107,6 +112,19 @@ impl Exclusives {
 
     pub(in crate::proto) fn lease(&mut self, key: SubscriptionKey) -> Option<&mut Lease> {
         self.by_key.get_mut(&key).map(|exclusive| &mut exclusive.lease)
+    }
+
+    /// Notes that a subscription requests its lease, although these `better` nodes could have.
+    pub(in crate::proto) fn note_declined(&mut self, key: SubscriptionKey, better: Vec<NodeId>) {
+        if let Some(exclusive) = self.by_key.get_mut(&key) {
+            exclusive.declined_by = better;
+        }
+    }
+
+    /// Returns whether one of these `better` nodes has not had the chance to take a subscription's lease.
+    pub(in crate::proto) fn has_new_rival(&self, key: SubscriptionKey, better: &[NodeId]) -> bool {
+        let declined_by = self.by_key.get(&key).map_or(&[][..], |exclusive| &exclusive.declined_by);
+        better.iter().any(|node| !declined_by.contains(node))
     }
 
     /// Returns the rank with which a subscription holds its lease, if it does.

@@ -10,22 +10,21 @@
 //!
 //! A request for the lease is a replicated record, and the one with the highest [`LeaseRank`] wins on every node. A
 //! node acts only once its peers have answered its request, so two nodes that can reach each other never begin at once.
-//! There is no quorum: each side of a partition has a holder. The epoch of a request lets a database refuse the older
+//! Each side of a partition that goes on has a holder. The epoch of a request lets a database refuse the older
 //! holder. A holder that learns of a higher epoch than its own requests the lease again.
 //!
 //! A node that was paused may have been replaced meanwhile. It acts on no lease while it is
-//! [behind](crate::proto::replication::sync_state). If no peer is left to report a newer holder, it requests the lease
+//! [behind](crate::proto::condition::sync_state). If no peer is left to report a newer holder, it requests the lease
 //! again.
 
 use std::time::{Duration, Instant};
 
 use crate::id::{MessageId, NodeId};
 
-/// The delay per node rank before a node requests the lease, and the rank at which the delay stops growing.
+/// The delay for each step of its rank before a node requests the lease.
 const WAIT_PER_RANK: Duration = Duration::from_millis(100);
-const MAX_RANK: u32 = 5;
 
-/// How long a node waits for peers that it has not heard from: for their answers, or for a sign of life.
+/// How long a node waits for peers that it has not heard from: for the answers of all, or for a sign of life.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One node's part in the choice of the holder.
@@ -86,6 +85,15 @@ pub(crate) enum LeaseHolder {
     This,
 }
 
+/// Which live peers have a node's request for a lease.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(crate) enum Answers {
+    Few,
+    Most,
+    /// All have it, and the node has their earlier operations.
+    All,
+}
+
 /// What a node must do about a lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum LeaseAction {
@@ -97,17 +105,16 @@ pub(crate) enum LeaseAction {
 }
 
 impl Lease {
-    /// Advances the lease, and returns what this node must do. `node_rank` is how many live nodes come before this one.
-    /// `is_answered` is true if all live nodes have this node's request, and this node has their earlier operations.
+    /// Advances the lease, and returns what this node must do. `node_rank` is `None` if it may not request the lease.
     ///
     /// The lease is the right to be the only reader of an exclusive subscription. A node requests a free lease after a
-    /// delay that grows with its rank, so that nodes rarely compete. It begins to read once its request is answered, or
-    /// after `ANSWER_TIMEOUT`.
+    /// delay that grows with its rank, so that nodes rarely compete. It begins to read once all have answered its request, or
+    /// most and `ANSWER_TIMEOUT` has passed.
     pub(crate) fn decide(
         &mut self,
         holder: LeaseHolder,
-        node_rank: u32,
-        is_answered: bool,
+        node_rank: Option<u32>,
+        answers: Answers,
         now: Instant,
     ) -> LeaseAction {
         match (holder, &self.0) {
@@ -119,7 +126,8 @@ impl Lease {
                 LeaseAction::Continue
             }
             (LeaseHolder::This, &LeasePhase::Requested { rank, since, .. }) => {
-                if !is_answered && now < since + ANSWER_TIMEOUT {
+                let is_overdue = answers == Answers::Most && now >= since + ANSWER_TIMEOUT;
+                if answers != Answers::All && !is_overdue {
                     return LeaseAction::Wait;
                 }
                 self.0 = LeasePhase::Holding(rank);
@@ -130,7 +138,8 @@ impl Lease {
                 self.0 = LeasePhase::Free(since);
                 let extra_wait =
                     if holder == LeaseHolder::Unknown { ANSWER_TIMEOUT } else { Duration::ZERO };
-                let is_due = now >= since + extra_wait + WAIT_PER_RANK * node_rank.min(MAX_RANK);
+                let is_due =
+                    node_rank.is_some_and(|rank| now >= since + extra_wait + WAIT_PER_RANK * rank);
                 if is_due { LeaseAction::Request } else { LeaseAction::Wait }
             }
         }
@@ -186,21 +195,41 @@ mod tests {
             (LeaseHolder::Other, LeaseAction::Wait, None),
         ] {
             let (mut lease, start) = (Lease::default(), start());
-            assert_eq!(lease.decide(LeaseHolder::Nobody, 1, true, start), LeaseAction::Wait);
+            assert_eq!(
+                lease.decide(LeaseHolder::Nobody, Some(1), Answers::All, start),
+                LeaseAction::Wait
+            );
             let now = start + WAIT_PER_RANK;
-            assert_eq!(lease.decide(LeaseHolder::Nobody, 1, true, now), LeaseAction::Request);
+            assert_eq!(
+                lease.decide(LeaseHolder::Nobody, Some(1), Answers::All, now),
+                LeaseAction::Request
+            );
             lease.handle_request(REQUEST, LeaseRank(7), now);
-            assert_eq!(lease.decide(LeaseHolder::This, 1, false, now), LeaseAction::Wait);
-            assert_eq!((lease.decide(holder, 1, true, now), lease.held()), (action, epoch));
+            assert_eq!(
+                lease.decide(LeaseHolder::This, Some(1), Answers::Most, now),
+                LeaseAction::Wait
+            );
+            let late = now + 9 * ANSWER_TIMEOUT;
+            assert_eq!(
+                lease.decide(LeaseHolder::This, Some(1), Answers::Few, late),
+                LeaseAction::Wait
+            );
+            assert_eq!(
+                (lease.decide(holder, Some(1), Answers::All, now), lease.held()),
+                (action, epoch)
+            );
         }
     }
 
     #[test]
     fn an_unknown_holder_has_time_to_appear() {
         let (mut lease, now) = (Lease::default(), start());
-        assert_eq!(lease.decide(LeaseHolder::Unknown, 0, true, now), LeaseAction::Wait);
         assert_eq!(
-            lease.decide(LeaseHolder::Unknown, 0, true, now + ANSWER_TIMEOUT),
+            lease.decide(LeaseHolder::Unknown, Some(0), Answers::All, now),
+            LeaseAction::Wait
+        );
+        assert_eq!(
+            lease.decide(LeaseHolder::Unknown, Some(0), Answers::All, now + ANSWER_TIMEOUT),
             LeaseAction::Request
         );
     }

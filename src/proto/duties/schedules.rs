@@ -20,8 +20,9 @@ use crate::{
     id::{Cause, MessageId, TopicName},
     message::Message,
     proto::{
-        Record, RecordKey, Records, Replica, TimerKey, membership::liveness::Liveness,
-        replication::record_key::RecordKind, tools::deadlines::Deadlines, wire::marks::OwnKey,
+        Record, RecordKey, Records, TimerKey, condition::clocks::Clocks,
+        replication::record_key::RecordKind, time::Calendar, tools::deadlines::Deadlines,
+        wire::marks::OwnKey,
     },
 };
 
@@ -81,6 +82,17 @@ pub(in crate::proto) struct Schedules {
     timers: Deadlines<TimerKey>,
     /// When publishing resumes, if it is paused.
     resume_at: Option<Instant>,
+    /// When this node last became able to publish. For a message that was due by then, its turn counts from there.
+    able_since: Option<Instant>,
+    loaded: Option<LoadedTimers>,
+}
+
+/// The timers of a store, whose ages lack the node's downtime until the node knows whether its clock is right.
+#[derive(Debug)]
+struct LoadedTimers {
+    /// The records, with the ages that `clock` gives them.
+    records: Vec<(RecordKey, Record)>,
+    clock: Calendar,
 }
 
 impl Schedules {
@@ -96,6 +108,19 @@ impl Schedules {
         }
     }
 
+    pub(in crate::proto) fn handle_able(&mut self, now: Instant) {
+        self.able_since = Some(now);
+    }
+
+    pub(in crate::proto) fn has_loaded(&self) -> bool {
+        self.loaded.is_some()
+    }
+
+    /// Returns whether a message is due, or may be.
+    pub(in crate::proto) fn has_waiting(&self, now: Instant) -> bool {
+        self.has_loaded() || self.next_due().is_some_and(|due| due <= now)
+    }
+
     /// Returns when a timer must be checked.
     pub(in crate::proto) fn next_due(&self) -> Option<Instant> {
         self.timers.next().map(|due| self.resume_at.map_or(due, |resume_at| due.max(resume_at)))
@@ -107,20 +132,21 @@ impl Schedules {
     }
 
     /// Returns the scheduled message `name`, whose timer has expired, if this node must publish it now. Each node waits
-    /// `WAIT_PER_RANK` for every live node that ranks before it, so that usually only one publishes. Returns `None` and
+    /// `WAIT_PER_RANK` for each step of its `rank`, so that usually only one publishes. Returns `None` and
     /// sets the timer again if it is too early. Returns `None` and clears the timer if the message is gone.
     pub(in crate::proto) fn check(
         &mut self,
         name: &TimerKey,
         records: &Records,
-        liveness: &Liveness,
+        rank: u32,
         now: Instant,
     ) -> Option<DueMessage> {
         let Some(due) = DueMessage::read(name, records) else {
             self.timers.clear(name);
             return None;
         };
-        let publish_at = due.at + WAIT_PER_RANK * liveness.rank(&name.record().to_string());
+        let publish_at =
+            self.able_since.map_or(due.at, |since| since.max(due.at)) + WAIT_PER_RANK * rank;
         if publish_at > now {
             // This node's rank improves if others die, so check again within one `WAIT_PER_RANK`.
             self.timers.set(name.clone(), publish_at.min(now + WAIT_PER_RANK));
@@ -141,17 +167,17 @@ impl Schedules {
 
     /// Computes the age of the scheduled messages that were loaded from a store.
     ///
-    /// `today` is the calendar time at `now`. Each record is backdated by its age, so that its message is due on time.
-    ///
     /// `stored_for` returns how long the store has had an operation, by this machine's clock alone. Only if it
     /// cannot tell does the clock of the scheduling node count, which may differ from this one.
-    pub(in crate::proto) fn restore_ages(
-        replica: &mut Replica,
+    pub(in crate::proto) fn handle_loaded(
+        &mut self,
+        records: &Records,
         stored_for: impl Fn(MessageId) -> Option<Duration>,
-        today: Duration,
+        clock: Calendar,
         now: Instant,
     ) {
-        let records = replica.records().of_kind(RecordKind::Timer, Bound::Unbounded);
+        let Some(today) = clock.at(now) else { return };
+        let records = records.of_kind(RecordKind::Timer, Bound::Unbounded);
         let backdated_records = records.filter_map(|(key, record)| {
             let (plan, _) = ScheduleRecord::decode(record.value.as_ref()?)?;
             let since = match stored_for(record.by) {
@@ -160,9 +186,28 @@ impl Schedules {
             };
             Some((key.clone(), Record { since, ..record.clone() }))
         });
-        for (key, record) in backdated_records.collect::<Vec<_>>() {
-            replica.apply_record(key, record);
+        let records = Vec::from_iter(backdated_records);
+        self.loaded = (!records.is_empty()).then_some(LoadedTimers { records, clock });
+    }
+
+    /// Takes the loaded records that have not changed since, backdated by their ages. Those leave out the time by which
+    /// this node's clock was ahead of all its peers' `clocks`.
+    pub(in crate::proto) fn take_loaded(
+        &mut self,
+        known: &Records,
+        clocks: &Clocks,
+        now: Instant,
+    ) -> Vec<(RecordKey, Record)> {
+        let Some(LoadedTimers { mut records, clock }) = self.loaded.take() else {
+            return Vec::new();
+        };
+        let lead = clocks.lead_of(&clock, now);
+        records
+            .retain(|(key, record)| known.get(key).is_some_and(|(kept, _)| kept.by == record.by));
+        for (_, record) in &mut records {
+            record.since = record.since.checked_add(lead).unwrap_or(now);
         }
+        records
     }
 
     /// Returns the scheduled messages that follow the cursor `after`. A topic as the cursor begins with that

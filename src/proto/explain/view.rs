@@ -17,16 +17,20 @@ use crate::{
     proto::{
         CoreLimits, Deliveries, Entry, ExclusiveReader, Position, Replica, Scheduled,
         SessionRecord, TopicKey,
+        condition::sync_state::SyncState,
         duties::{exclusives::Exclusives, reader_record::ReaderRecord, schedules::Schedules},
         readers::{
             attachments::Attachments, durable_readers::DurableReaders, subscriptions::Subscriptions,
         },
-        replication::{peers::Peers, snapshot::Snapshot, sync_state::SyncState},
+        replication::{peers::Peers, snapshot::Snapshot},
         tools::deadlines::Deadlines,
     },
 };
 
 pub use explain::{Fate, Pending};
+
+/// How long a node that has lost its last peer suspects that it is cut off, and that its peers are alive.
+const CUT_OFF_FOR: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// What operators can see of a node. See [`Core::view`](crate::proto::Core::view).
 #[derive(Clone, Copy, Debug)]
@@ -78,7 +82,7 @@ impl<'a> View<'a> {
 
     /// Returns whether this node has just lost all its peers, which may still be running.
     pub fn may_be_cut_off(self, now: Instant) -> bool {
-        self.peers.liveness.is_alone() && self.sync.minority.has_just_lost_peer(now)
+        self.peers.liveness.is_alone() && self.peers.liveness.has_lost_peer_within(CUT_OFF_FOR, now)
     }
 
     /// Returns the sessions after `after`, ordered by id. `None` returns all sessions.

@@ -5,7 +5,9 @@ use std::{collections::BTreeMap, fmt, net::SocketAddr};
 use thiserror::Error;
 
 use super::catalog::Catalog;
-use crate::proto::wire::ProtocolRange;
+#[cfg(feature = "node")]
+use crate::proto::Impediment;
+use crate::proto::{Impediments, wire::ProtocolRange};
 
 /// A node's state, as it announces it to the others.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -86,6 +88,7 @@ pub struct Announcement {
     /// The loopback ports of all nodes that it has known. Their pages may outlive them.
     pub(crate) page_ports: Vec<u16>,
     pub(crate) database: DatabaseAccess,
+    pub(crate) impediments: Impediments,
     /// Its address, if that is no longer the one by which gossip names it.
     pub(crate) moved_to: Option<SocketAddr>,
     /// The channels of its applications. They never change.
@@ -171,10 +174,20 @@ impl Announcement {
     const LOCAL_URL: &str = "local";
     const PAGE_PORTS: &str = "pages";
     const DATABASE: &str = "db";
+    const IMPEDIMENTS: &str = "unable";
     /// Without this entry, a node of 0.2.2 would write this node's record as a member.
     const RECORDS_ITSELF: &str = "member";
     /// The mesh sets this entry by itself, so it is not among the [`entries`](Self::entries).
     pub(crate) const MOVED_TO: &str = "at";
+
+    /// Returns the node's impediments. One of 0.2.2 names none, but three follow from its other entries.
+    pub(crate) fn all_impediments(&self) -> Impediments {
+        let mut implied = Impediments::NONE;
+        implied.set(Impediment::Draining, self.state == MemberState::Draining);
+        implied.set(Impediment::NoSeat, self.state == MemberState::Joining);
+        implied.set(Impediment::NoDatabase, self.database == DatabaseAccess::Lost);
+        implied | self.impediments
+    }
 
     /// Returns the names and values of the gossip entries.
     pub(crate) fn entries(&self) -> Vec<(&'static str, String)> {
@@ -188,6 +201,7 @@ impl Announcement {
             (Self::LOCAL_URL, self.local_url.clone().unwrap_or_default()),
             (Self::PAGE_PORTS, self.page_ports.iter().map(|port| format!("{port} ")).collect()),
             (Self::DATABASE, self.database.name().to_owned()),
+            (Self::IMPEDIMENTS, self.impediments.names()),
             (Self::RECORDS_ITSELF, "1".to_owned()),
         ];
         entries.extend(self.catalog.entries());
@@ -215,6 +229,7 @@ impl Announcement {
             local_url: entry(Self::LOCAL_URL).filter(|url| is_url(url)).map(str::to_owned),
             page_ports: ports.filter_map(|port| port.parse().ok()).collect(),
             database: DatabaseAccess::read(entry(Self::DATABASE)),
+            impediments: Impediments::read(entry(Self::IMPEDIMENTS).unwrap_or_default()),
             moved_to: entry(Self::MOVED_TO).and_then(|addr| addr.parse().ok()),
             catalog: Catalog::read(entry),
         }
@@ -237,6 +252,7 @@ mod tests {
             local_url: Some("http://127.0.0.1:8080".into()),
             page_ports: vec![8080, 8081],
             database: DatabaseAccess::Lost,
+            impediments: Impediments::read("minority clock"),
             moved_to: None,
             catalog: Catalog::EMPTY,
         }

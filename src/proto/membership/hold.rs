@@ -4,6 +4,9 @@
 //! members are [unaccounted for](super::records), a node begins no job or timer, and no call that a node accepted which
 //! it has never seen. The rule follows from replicated records, so it also binds a newcomer that has copied such a store.
 //!
+//! Of three or more members, those that return first are a minority, and do nothing at all. So a hold mostly concerns
+//! clusters of two, and those that go on in a minority.
+//!
 //! A client's later calls wait behind a held one. If the node gave it up for them, it could lose a call that never ran.
 
 use std::{
@@ -31,13 +34,20 @@ const MARKED_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Hold {
     since: Instant,
+    /// Since when the node could have run the held calls. In a minority, it cannot.
+    working_since: Instant,
     /// The held calls that their clients have sent again. They are open pushes, which limits their number.
     resent: BTreeSet<(SessionId, PushKey)>,
 }
 
 impl Hold {
     pub(crate) fn new(now: Instant) -> Self {
-        Self { since: now, resent: BTreeSet::new() }
+        Self { since: now, working_since: now, resent: BTreeSet::new() }
+    }
+
+    /// Notes that the node is stopped. That time brings the end of the hold no nearer.
+    pub(crate) fn handle_stopped(&mut self, now: Instant) {
+        self.working_since = now;
     }
 
     /// Lets a call run, because its client has shown that it still lacks the answer.
@@ -64,7 +74,12 @@ impl Hold {
         self.has_lasted(MARKED_WITHIN, now)
     }
 
-    pub(crate) fn has_lasted(&self, time: Duration, now: Instant) -> bool {
+    /// Returns whether the hold has kept calls from running for `time`.
+    pub(crate) fn is_overdue(&self, time: Duration, now: Instant) -> bool {
+        now.saturating_duration_since(self.working_since) >= time
+    }
+
+    fn has_lasted(&self, time: Duration, now: Instant) -> bool {
         now.saturating_duration_since(self.since) >= time
     }
 }

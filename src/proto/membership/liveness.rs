@@ -1,4 +1,4 @@
-//! Which nodes are alive, which are dead, and which live node is responsible for a session or a job.
+//! Which nodes are alive, and which are dead.
 //!
 //! Each other node is *live*, *dead*, a *stranger*, or unknown. A stranger has left operations or sessions, but
 //! membership has never listed it.
@@ -8,10 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
-    id::{NodeId, SessionId},
-    proto::SmallMap,
-};
+use crate::{id::NodeId, proto::SmallMap};
 
 /// How long an origin may stay unknown to membership before it counts as dead. Such a node must have died
 /// before this one started.
@@ -104,6 +101,11 @@ impl Liveness {
         self.dead.get(&node).is_some_and(|&since| now.saturating_duration_since(since) >= time)
     }
 
+    /// Returns whether a node was lost without a goodbye within the last `time`.
+    pub(crate) fn has_lost_peer_within(&self, time: Duration, now: Instant) -> bool {
+        self.silent.iter().any(|&node| !self.is_dead_for(node, time, now))
+    }
+
     /// Returns whether no other node is alive.
     pub(crate) fn is_alone(&self) -> bool {
         self.live.is_empty()
@@ -113,46 +115,12 @@ impl Liveness {
     pub(crate) fn is_empty(&self) -> bool {
         self.is_alone() && self.dead.is_empty() && self.strangers.is_empty()
     }
-
-    /// Returns whether rendezvous hashing over the live nodes assigns a dead node's session to this node.
-    pub(crate) fn is_assigned_here(&self, session: SessionId) -> bool {
-        let others = self.live().map(|node| weight(session, node));
-        others.max().is_none_or(|most| weight(session, self.own) > most)
-    }
-
-    /// Returns how many live nodes rank before this one for the job `name`: a scheduled message or an
-    /// exclusive subscription. Each job has its own ranking.
-    pub(crate) fn rank(&self, name: &str) -> u32 {
-        let place = SessionId::from_bits(hash(name).into());
-        let own = weight(place, self.own);
-        self.live().map(|node| u32::from(weight(place, node) > own)).sum()
-    }
-}
-
-/// Returns the weight of `node` for `session`. The node with the highest weight gets the session (rendezvous
-/// hashing). The mixing is that of splitmix64.
-fn weight(session: SessionId, node: NodeId) -> u64 {
-    let bits = session.to_bits();
-    let mut mixed = (bits as u64) ^ ((bits >> 64) as u64).rotate_left(32) ^ node.to_bits();
-    for multiplier in [0xbf58_476d_1ce4_e5b9, 0x94d0_49bb_1331_11eb] {
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(multiplier);
-    }
-    mixed ^ (mixed >> 31)
-}
-
-/// Returns the FNV-1a hash of a name, which is the same on every node.
-pub(crate) fn hash(name: &str) -> u64 {
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    name.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::{
-        derived,
-        testing::{node, start},
-    };
+    use crate::proto::testing::{node, start};
 
     #[test]
     fn a_stranger_is_overdue_unless_membership_lists_it_soon() {
@@ -174,28 +142,5 @@ mod tests {
         assert!(liveness.is_alone() && liveness.is_dead(node(2)));
         liveness.handle_live(node(2));
         assert!(!liveness.is_dead(node(2)));
-    }
-
-    #[test]
-    fn nodes_that_see_each_other_agree_on_the_assignment_of_duties() {
-        let views = [1, 2, 3].map(|own| {
-            let mut liveness = Liveness::new(node(own));
-            for other in [1, 2, 3].into_iter().filter(|&other| other != own) {
-                liveness.handle_live(node(other));
-            }
-            liveness
-        });
-        for session in (0..50).map(SessionId::from_bits) {
-            assert_eq!(views.iter().filter(|view| view.is_assigned_here(session)).count(), 1);
-        }
-        assert_eq!(BTreeSet::from(views.map(|view| view.rank("job"))), BTreeSet::from([0, 1, 2]));
-    }
-
-    #[test]
-    fn a_node_has_the_released_weights_for_a_session_and_a_job() {
-        let weight = |session| weight(session, NodeId::from_bits(0xab)).to_be_bytes();
-        assert_eq!(derived::bytes("weight for a session"), weight(derived::SESSION));
-        let job = SessionId::from_bits(hash("orders").into());
-        assert_eq!(derived::bytes("weight for a job"), weight(job));
     }
 }

@@ -9,8 +9,10 @@
 //!                                        it says goodbye
 //! ```
 //!
-//! A member that has left is not missing. Its record keeps its place, so that its successor does not take that of a
-//! lost member. Each newcomer takes a place if there is one, so the records never outnumber the cluster at its largest.
+//! Each member has a *place*, which is named after the first node that had it. A node that starts from a store takes
+//! the place of the store's writer, however old the store is. Any other newcomer takes a free place if there is one. So
+//! the records never outnumber the cluster at its largest. A member that has left is not missing, but its record keeps
+//! its place, so that its successor does not take that of a lost member.
 //!
 //! A member is *unaccounted for* if it is absent, this node has never had a link to it, and nobody has marked it as
 //! lost. Then nobody here knows what it did last: see [`Hold`](super::hold::Hold).
@@ -24,7 +26,7 @@ use std::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::liveness::Liveness;
+use super::{liveness::Liveness, majority::Headcount};
 use crate::{
     id::NodeId,
     proto::{RecordKey, Records, SmallMap},
@@ -40,21 +42,28 @@ pub(crate) struct MemberRecords {
     own_record: Option<MemberRecord>,
     /// The nodes to which this one has had a link.
     met: BTreeSet<NodeId>,
-    /// Since when this node has waited for each member that was unaccounted for.
-    awaited_since: SmallMap<NodeId, Instant>,
-    live_addrs: Vec<SocketAddr>,
+    /// Since when each vacant place has lacked its member.
+    vacant_since: SmallMap<NodeId, Instant>,
+    /// The addresses of this node and of its live peers.
+    addrs: SmallMap<NodeId, String>,
 }
 
 /// What the cluster remembers of one member.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default)]
 pub(crate) struct MemberRecord {
-    pub(crate) address: String,
+    address: String,
     /// The member whose place it has taken.
     predecessor: Option<NodeId>,
+    /// Its place, unless it is the first to have it.
+    place: Option<NodeId>,
     /// True if it has started from its predecessor's store.
     has_returned: bool,
+    /// True while the licence may still refuse it. Its place stays vacant, and its state is that of its predecessor.
+    is_pending: bool,
     state: Standing,
+    /// True once a majority has missed it for so long that it counts no more.
+    is_uncounted: bool,
     /// Higher for a member that has gone later. A newcomer cannot tell that from when it got the records.
     departure: u64,
 }
@@ -75,30 +84,44 @@ pub(crate) enum MemberEdit {
     /// It loses against a concurrent `Set` or `Remove`.
     Update(NodeId, MemberRecord),
     Remove(NodeId),
+    /// Drops the held calls, because nobody will learn whether an absent member has answered them.
+    GiveUpHeld,
 }
 
 /// A member that has gone without a goodbye.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct MissingMember {
-    pub(crate) id: NodeId,
-    pub(crate) address: String,
-    pub(crate) since: Instant,
+#[expect(clippy::exhaustive_structs, reason = "any values are right")]
+pub struct MissingMember {
+    /// The id of the last node that had its place.
+    pub id: NodeId,
+    /// The address of that node.
+    pub address: String,
+    /// Since when this node misses it.
+    pub since: Instant,
+}
+
+/// A member with its record.
+#[derive(Clone, Copy)]
+struct Entry<'a> {
+    id: NodeId,
+    record: &'a MemberRecord,
+    set_at: Instant,
 }
 
 impl MemberRecords {
-    pub(crate) fn new(own: NodeId) -> Self {
+    pub(super) fn new(own: NodeId) -> Self {
         Self {
             own,
             all: SmallMap::new(),
             own_record: None,
             met: BTreeSet::new(),
-            awaited_since: SmallMap::new(),
-            live_addrs: Vec::new(),
+            vacant_since: SmallMap::new(),
+            addrs: SmallMap::new(),
         }
     }
 
     /// Reads the record of `node` again, which has changed.
-    pub(crate) fn handle_record(&mut self, node: NodeId, records: &Records) {
+    pub(super) fn handle_record(&mut self, node: NodeId, records: &Records) {
         let read = records
             .get(&RecordKey::Member(node))
             .and_then(|(record, value)| Some((rmp_serde::from_slice(value).ok()?, record.since)));
@@ -106,101 +129,161 @@ impl MemberRecords {
             Some(member) => self.all.insert(node, member),
             None => self.all.remove(&node),
         };
-        if !self.contains(node) {
-            self.awaited_since.remove(&node);
-        }
     }
 
-    pub(crate) fn handle_live_addrs(&mut self, addrs: &[SocketAddr]) {
-        addrs.clone_into(&mut self.live_addrs);
+    /// Notes the addresses of this node and of its live peers.
+    pub(super) fn handle_addrs(&mut self, addrs: &[(NodeId, SocketAddr)]) {
+        self.addrs = addrs.iter().map(|(node, addr)| (*node, addr.to_string())).collect();
     }
 
-    /// Notes that this node begins to wait for the members that are unaccounted for.
-    pub(crate) fn handle_hold(&mut self, liveness: &Liveness, now: Instant) {
-        let unaccounted: Vec<_> = self.unaccounted(liveness).map(|(node, _)| node).collect();
-        for node in unaccounted {
-            self.awaited_since.get_or_insert(node, now);
-        }
-    }
-
-    pub(crate) fn handle_link(&mut self, peer: NodeId, liveness: &Liveness) {
+    pub(super) fn handle_link(&mut self, peer: NodeId, liveness: &Liveness) {
         self.met.retain(|&node| {
             self.all.contains_key(&node) || liveness.is_live(node) || liveness.is_dead(node)
         });
         self.met.insert(peer);
-        self.awaited_since.remove(&peer);
+    }
+
+    /// Notes since when each place is vacant. A node that starts there and is refused does not change that.
+    pub(super) fn note_vacancies(&mut self, liveness: &Liveness, now: Instant) {
+        let since = self.vacancies(liveness).map(|entry| {
+            let first_seen = if entry.record.state == Standing::Lost { entry.set_at } else { now };
+            (entry.place(), self.vacant_since.get(&entry.place()).copied().unwrap_or(first_seen))
+        });
+        self.vacant_since = since.collect();
     }
 
     /// Takes the place of the first of a store's `writers` that has a record.
     pub(crate) fn replace_writer(
         &mut self,
         writers: &[NodeId],
-        addr: SocketAddr,
         liveness: &Liveness,
     ) -> Vec<MemberEdit> {
-        let has_place = |writer: NodeId| self.all.contains_key(&writer) && liveness.is_lost(writer);
-        let Some(&writer) = writers.iter().find(|&&writer| has_place(writer)) else {
-            return Vec::new();
+        let mut gone = writers.iter().filter(|&&writer| liveness.is_lost(writer));
+        let Some(writer) = gone.find_map(|&writer| self.entry(writer)) else { return Vec::new() };
+        let record = MemberRecord {
+            address: self.own_address().to_owned(),
+            predecessor: Some(writer.id),
+            place: Some(writer.place()),
+            has_returned: true,
+            is_pending: true,
+            ..writer.record.clone()
         };
-        let record = MemberRecord { has_returned: true, ..MemberRecord::new(addr, Some(writer)) };
-        self.own_record = Some(record.clone());
-        vec![MemberEdit::Set(self.own, record), MemberEdit::Remove(writer)]
-    }
-
-    /// Writes this node's record, or corrects it. A node without a predecessor takes a free place of a member that it has
-    /// never met. If its predecessor is alive, or a lower id has chosen the same one, it takes any free place.
-    pub(crate) fn record_self(&mut self, addr: SocketAddr, liveness: &Liveness) -> Vec<MemberEdit> {
-        let mut record = self.own_record.take().unwrap_or_default();
-        record.address = addr.to_string();
-        let is_taken = |predecessor| {
-            let mut lower = self.all.iter().filter(|(node, _)| **node < self.own);
-            liveness.is_live(predecessor)
-                || lower.any(|(_, (other, _))| other.predecessor == Some(predecessor))
-        };
-        let must_choose_again = record.predecessor.is_some_and(is_taken);
-        let mut edits = Vec::new();
-        if record.predecessor.is_none() || must_choose_again {
-            let is_eligible = |node| must_choose_again || !self.met.contains(&node);
-            record.predecessor = self.choose_predecessor(&record.address, is_eligible, liveness);
-            edits.extend(record.predecessor.map(MemberEdit::Remove));
-        }
-        if self.all.get(&self.own).is_none_or(|(known, _)| *known != record) {
-            edits.insert(0, MemberEdit::Set(self.own, record.clone()));
-        }
+        let edits = vec![MemberEdit::Set(self.own, record.clone()), MemberEdit::Remove(writer.id)];
         self.own_record = Some(record);
         edits
     }
 
-    /// Marks a member that leaves on purpose.
+    /// Writes the record of this node, which the licence has admitted, or corrects it.
+    pub(super) fn record_self(&mut self) -> Vec<MemberEdit> {
+        let address = self.own_address().to_owned();
+        let record = self.own_record.get_or_insert_default();
+        *record = MemberRecord {
+            address,
+            predecessor: record.predecessor,
+            place: record.place,
+            has_returned: record.has_returned,
+            ..MemberRecord::default()
+        };
+        let is_known = self.all.get(&self.own).is_some_and(|(known, _)| known == record);
+        if is_known { Vec::new() } else { vec![MemberEdit::Set(self.own, record.clone())] }
+    }
+
+    /// Chooses this node's place. A node without a predecessor takes a free place of a member that it has never met. If
+    /// a live member has a better right to its place, it takes any free one.
+    pub(super) fn choose_place(&mut self, liveness: &Liveness) {
+        let place = self.own_record.as_ref().and_then(|record| record.place);
+        let is_rival = |other: Entry<'_>| {
+            let has_better_right = other.id == other.place() || other.id < self.own;
+            liveness.is_live(other.id) && Some(other.place()) == place && has_better_right
+        };
+        if place.is_some() && !self.members().any(is_rival) {
+            return;
+        }
+        let free = self.entries().filter(|entry| {
+            let is_eligible = place.is_some() || !self.met.contains(&entry.id);
+            entry.record.state != Standing::Present
+                && self.is_free(entry.place(), liveness)
+                && is_eligible
+        });
+        let last = free.max_by_key(|entry| {
+            (entry.record.address == self.own_address(), entry.record.departure)
+        });
+        let last = last.map(|entry| (entry.id, entry.place()));
+        let record = self.own_record.get_or_insert_default();
+        (record.predecessor, record.place) = last.unzip();
+    }
+
+    /// Removes the absent members whose place this node has.
+    pub(super) fn remove_replaced(&self, liveness: &Liveness) -> Vec<MemberEdit> {
+        let Some(own) = self.entry(self.own).filter(|own| !own.record.is_pending) else {
+            return Vec::new();
+        };
+        let same = self.entries().filter(|other| other.place() == own.place());
+        let replaced = same.filter(|other| liveness.is_lost(other.id));
+        replaced.map(|other| MemberEdit::Remove(other.id)).collect()
+    }
+
+    /// Marks a member that leaves on purpose. One that the licence has never admitted changes nothing by leaving.
     pub(crate) fn mark_left(&self, node: NodeId) -> Option<MemberEdit> {
-        let (record, _) = self.all.get(&node).filter(|_| self.contains(node))?;
-        Some(MemberEdit::Set(node, self.departed(record, Standing::Left)))
+        let member =
+            self.members().find(|member| member.id == node && !member.record.is_pending)?;
+        Some(MemberEdit::Set(node, self.departed(member.record, Standing::Left)))
+    }
+
+    /// Removes a member that the licence has refused. If it was never admitted, its place stays as it was.
+    pub(crate) fn remove_refused(&self, node: NodeId) -> Option<MemberEdit> {
+        let mut members = self.members();
+        members
+            .any(|member| member.id == node && !member.record.is_pending)
+            .then_some(MemberEdit::Remove(node))
+    }
+
+    /// Removes an absent member and the others of its place. Returns nothing if `node` is none.
+    pub(crate) fn dismiss(&self, node: NodeId, liveness: &Liveness) -> Vec<MemberEdit> {
+        let Some(member) = self.absent(liveness).find(|member| member.id == node) else {
+            return Vec::new();
+        };
+        let has_place = |other: &Entry<'_>| other.place() == member.place();
+        let give_up = self.unaccounted(liveness).find(has_place).map(|_| MemberEdit::GiveUpHeld);
+        let removed =
+            self.absent(liveness).filter(has_place).map(|other| MemberEdit::Remove(other.id));
+        give_up.into_iter().chain(removed).collect()
     }
 
     /// Marks the members as lost that this node has seen die.
-    pub(crate) fn mark_dead(&self, liveness: &Liveness) -> Vec<MemberEdit> {
-        let dead = self.absent(liveness).filter(|(node, ..)| self.met.contains(node));
-        dead.filter_map(|(node, record, _)| self.mark_lost(node, record)).collect()
+    pub(super) fn mark_dead(&self, liveness: &Liveness) -> Vec<MemberEdit> {
+        let dead = self.absent(liveness).filter(|member| self.met.contains(&member.id));
+        dead.filter_map(|member| self.mark_lost(member)).collect()
     }
 
     /// Marks the members as lost that are unaccounted for.
-    pub(crate) fn mark_unaccounted(&self, liveness: &Liveness) -> Vec<MemberEdit> {
-        self.unaccounted(liveness)
-            .filter_map(|(node, record)| self.mark_lost(node, record))
-            .collect()
+    pub(super) fn mark_unaccounted(&self, liveness: &Liveness) -> Vec<MemberEdit> {
+        self.unaccounted(liveness).filter_map(|member| self.mark_lost(member)).collect()
     }
 
-    /// Removes the members that have been lost for `time`.
-    pub(crate) fn forget_lost(
+    /// Takes the members out of the count that have been lost for `time`.
+    pub(super) fn uncount_lost(
         &self,
         time: Duration,
         liveness: &Liveness,
         now: Instant,
     ) -> Vec<MemberEdit> {
-        let overdue = self.absent(liveness).filter(|(_, record, since)| {
-            record.state == Standing::Lost && now.saturating_duration_since(*since) >= time
-        });
-        overdue.map(|(node, ..)| MemberEdit::Remove(node)).collect()
+        let counted =
+            self.lost_for(time, liveness, now).filter(|member| !member.record.is_uncounted);
+        let uncount = |Entry { id, record, .. }| {
+            MemberEdit::Update(id, MemberRecord { is_uncounted: true, ..record.clone() })
+        };
+        counted.map(uncount).collect()
+    }
+
+    /// Removes the members that have been lost for `time`.
+    pub(super) fn forget_lost(
+        &self,
+        time: Duration,
+        liveness: &Liveness,
+        now: Instant,
+    ) -> Vec<MemberEdit> {
+        self.lost_for(time, liveness, now).map(|member| MemberEdit::Remove(member.id)).collect()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -209,125 +292,185 @@ impl MemberRecords {
 
     /// Returns whether `node` is a member that has not left.
     pub(crate) fn contains(&self, node: NodeId) -> bool {
-        self.all.get(&node).is_some_and(|(record, _)| record.state != Standing::Left)
+        self.members().any(|member| member.id == node)
     }
 
-    pub(crate) fn has_own_record(&self) -> bool {
+    pub(super) fn has_own_record(&self) -> bool {
         self.own_record.is_some()
     }
 
     /// Returns whether `node` is this one, is alive, or has had a link to this one.
-    pub(crate) fn has_seen(&self, node: NodeId, liveness: &Liveness) -> bool {
+    pub(super) fn has_seen(&self, node: NodeId, liveness: &Liveness) -> bool {
         !liveness.is_lost(node) || self.met.contains(&node)
     }
 
-    pub(crate) fn is_absent(&self, node: NodeId, liveness: &Liveness) -> bool {
-        self.contains(node) && liveness.is_lost(node)
-    }
-
-    pub(crate) fn is_unaccounted(&self, node: NodeId, liveness: &Liveness) -> bool {
-        self.unaccounted(liveness).any(|(unaccounted, _)| unaccounted == node)
-    }
-
-    pub(crate) fn has_unaccounted(&self, liveness: &Liveness) -> bool {
+    pub(super) fn has_unaccounted(&self, liveness: &Liveness) -> bool {
         self.unaccounted(liveness).next().is_some()
     }
 
     /// Returns whether this node and its peers have brought back more stores than there are members unaccounted for.
-    pub(crate) fn is_majority_back(&self, liveness: &Liveness) -> bool {
-        let is_back = |(node, (record, _)): &(&NodeId, &(MemberRecord, _))| {
-            record.has_returned && !liveness.is_lost(**node)
-        };
+    pub(super) fn is_majority_back(&self, liveness: &Liveness) -> bool {
+        let is_back =
+            |member: &Entry<'_>| member.record.has_returned && !liveness.is_lost(member.id);
         self.has_returned()
-            && self.all.iter().filter(is_back).count() > self.unaccounted(liveness).count()
+            && self.entries().filter(is_back).count()
+                > one_of_each_place(self.unaccounted(liveness)).count()
     }
 
     /// Returns the only member that is unaccounted for, if this node runs at its address and has brought back no store.
-    pub(crate) fn displaced(&self, addr: SocketAddr, liveness: &Liveness) -> Option<NodeId> {
-        let mut unaccounted = self.unaccounted(liveness);
-        let (node, record) = unaccounted.next()?;
-        let is_displaced = record.address == addr.to_string() && !self.has_returned();
-        (is_displaced && unaccounted.next().is_none()).then_some(node)
+    pub(super) fn displaced(&self, liveness: &Liveness) -> Option<NodeId> {
+        let mut unaccounted = one_of_each_place(self.unaccounted(liveness));
+        let member = unaccounted.next()?;
+        let is_displaced = member.record.address == self.own_address() && !self.has_returned();
+        (is_displaced && unaccounted.next().is_none()).then_some(member.id)
+    }
+
+    /// Counts the members for a majority. A newcomer at the address of an absent member stands in for that one.
+    pub(super) fn headcount(&self, liveness: &Liveness) -> Headcount {
+        let mut count = Headcount::default();
+        let present = self.members().filter(|member| member.is_at_work(liveness));
+        for member in one_of_each_place(present) {
+            count.add(member.place(), true);
+        }
+        for _ in self.newcomers(liveness) {
+            count.add_newcomer();
+        }
+        let absent = self.vacancies(liveness);
+        let counted = absent
+            .filter(|member| !member.record.is_uncounted && !self.has_successor(*member, liveness));
+        for member in one_of_each_place(counted) {
+            count.add(member.place(), false);
+        }
+        count
     }
 
     /// Returns the missing members. Those that are unaccounted for count only if `has_waited` is true.
-    pub(crate) fn missing(
+    pub(super) fn missing(
         &self,
         liveness: &Liveness,
         has_waited: bool,
         now: Instant,
     ) -> Vec<MissingMember> {
-        let absent = self.absent(liveness).filter(|(_, record, _)| !self.has_successor(record));
-        let missing = absent.filter_map(|(id, record, set_at)| {
-            let awaited_since = self.awaited_since.get(&id).copied();
-            let since = if record.state == Standing::Lost {
-                awaited_since.unwrap_or(set_at)
-            } else if self.met.contains(&id) {
-                now
-            } else {
-                awaited_since.filter(|_| has_waited)?
-            };
-            Some(MissingMember { id, address: record.address.clone(), since })
-        });
+        let is_missing = |member: &Entry<'_>| match member.record.state {
+            _ if member.id == self.own => false,
+            Standing::Lost => !self.has_successor(*member, liveness),
+            Standing::Present | Standing::Left => has_waited || self.met.contains(&member.id),
+        };
+        let missing =
+            one_of_each_place(self.vacancies(liveness).filter(is_missing)).map(|member| {
+                let since = self.vacant_since.get(&member.place()).copied().unwrap_or(now);
+                MissingMember { id: member.id, address: member.record.address.clone(), since }
+            });
         missing.collect()
+    }
+
+    fn own_address(&self) -> &str {
+        self.addrs.get(&self.own).map_or("", String::as_str)
     }
 
     fn has_returned(&self) -> bool {
         self.own_record.as_ref().is_some_and(|own| own.has_returned)
     }
 
-    fn mark_lost(&self, node: NodeId, record: &MemberRecord) -> Option<MemberEdit> {
-        let is_present = record.state == Standing::Present;
-        is_present.then(|| MemberEdit::Update(node, self.departed(record, Standing::Lost)))
+    fn mark_lost(&self, member: Entry<'_>) -> Option<MemberEdit> {
+        let is_present = member.record.state == Standing::Present;
+        is_present
+            .then(|| MemberEdit::Update(member.id, self.departed(member.record, Standing::Lost)))
     }
 
     /// Returns the record of a member that has gone after all others.
     fn departed(&self, record: &MemberRecord, state: Standing) -> MemberRecord {
-        let last = self.all.values().map(|(other, _)| other.departure).max().unwrap_or(0);
+        let last = self.entries().map(|other| other.record.departure).max().unwrap_or(0);
         MemberRecord { state, departure: last.saturating_add(1), ..record.clone() }
     }
 
-    /// Returns whether a node runs at a lost member's address. It takes that member's place once it has caught up.
-    fn has_successor(&self, record: &MemberRecord) -> bool {
-        record.state == Standing::Lost
-            && record.address.parse().is_ok_and(|addr| self.live_addrs.contains(&addr))
+    /// Returns whether a newcomer runs at a member's address. It takes that member's place once it has caught up.
+    fn has_successor(&self, member: Entry<'_>, liveness: &Liveness) -> bool {
+        self.newcomers(liveness).any(|node| self.addrs.get(&node) == Some(&member.record.address))
     }
 
-    /// Returns the member that is lost or has left at `address`, or else the one that went last.
-    fn choose_predecessor(
+    /// Returns whether no live node has a place.
+    fn is_free(&self, place: NodeId, liveness: &Liveness) -> bool {
+        self.entries().all(|entry| entry.place() != place || liveness.is_lost(entry.id))
+    }
+
+    /// Returns the live nodes without a record, which may include this one.
+    fn newcomers(&self, liveness: &Liveness) -> impl Iterator<Item = NodeId> {
+        liveness.live().chain([self.own]).filter(|node| !self.all.contains_key(node))
+    }
+
+    fn lost_for(
         &self,
-        address: &str,
-        is_eligible: impl Fn(NodeId) -> bool,
+        time: Duration,
         liveness: &Liveness,
-    ) -> Option<NodeId> {
-        let gone = self.all.iter().filter(|&(&node, (record, _))| {
-            record.state != Standing::Present && liveness.is_lost(node) && is_eligible(node)
-        });
-        let last =
-            gone.max_by_key(|(_, (record, _))| (record.address == address, record.departure));
-        last.map(|(&node, _)| node)
+        now: Instant,
+    ) -> impl Iterator<Item = Entry<'_>> {
+        self.absent(liveness).filter(move |member| {
+            let since = self.vacant_since.get(&member.place());
+            member.record.state == Standing::Lost
+                && since.is_some_and(|&since| now.saturating_duration_since(since) >= time)
+        })
     }
 
-    fn unaccounted(&self, liveness: &Liveness) -> impl Iterator<Item = (NodeId, &MemberRecord)> {
-        let absent = self.absent(liveness).map(|(node, record, _)| (node, record));
-        absent
-            .filter(|(node, record)| record.state == Standing::Present && !self.met.contains(node))
+    fn unaccounted(&self, liveness: &Liveness) -> impl Iterator<Item = Entry<'_>> {
+        self.absent(liveness).filter(|member| {
+            member.record.state == Standing::Present
+                && !self.met.contains(&member.id)
+                && self.is_free(member.place(), liveness)
+        })
     }
 
-    fn absent(
-        &self,
-        liveness: &Liveness,
-    ) -> impl Iterator<Item = (NodeId, &MemberRecord, Instant)> {
-        let all = self.all.iter().map(|(&node, (record, since))| (node, record, *since));
-        all.filter(|(node, record, _)| record.state != Standing::Left && liveness.is_lost(*node))
+    /// Returns the members of the places in which nobody is at work.
+    fn vacancies(&self, liveness: &Liveness) -> impl Iterator<Item = Entry<'_>> {
+        let is_filled = |place| {
+            self.members().any(|other| other.place() == place && other.is_at_work(liveness))
+        };
+        self.members()
+            .filter(move |member| !member.is_at_work(liveness) && !is_filled(member.place()))
+    }
+
+    fn absent(&self, liveness: &Liveness) -> impl Iterator<Item = Entry<'_>> {
+        self.members().filter(|member| liveness.is_lost(member.id))
+    }
+
+    /// Returns the members that have not left.
+    fn members(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.entries().filter(|entry| entry.record.state != Standing::Left)
+    }
+
+    fn entry(&self, node: NodeId) -> Option<Entry<'_>> {
+        self.entries().find(|entry| entry.id == node)
+    }
+
+    fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.all.iter().map(|(&id, (record, set_at))| Entry { id, record, set_at: *set_at })
+    }
+}
+
+/// Leaves out each member whose place an earlier one has.
+fn one_of_each_place<'a>(
+    members: impl Iterator<Item = Entry<'a>>,
+) -> impl Iterator<Item = Entry<'a>> {
+    let mut places = smallvec::SmallVec::<NodeId, 8>::new();
+    members.filter(move |member| {
+        let is_first = !places.contains(&member.place());
+        places.push(member.place());
+        is_first
+    })
+}
+
+impl Entry<'_> {
+    fn place(&self) -> NodeId {
+        self.record.place.unwrap_or(self.id)
+    }
+
+    /// Returns whether the member is alive and admitted.
+    fn is_at_work(&self, liveness: &Liveness) -> bool {
+        !liveness.is_lost(self.id) && !self.record.is_pending
     }
 }
 
 impl MemberRecord {
-    fn new(addr: SocketAddr, predecessor: Option<NodeId>) -> Self {
-        Self { address: addr.to_string(), predecessor, ..Self::default() }
-    }
-
     /// Encodes the record with the names of its fields, so that a later version can add some.
     pub(crate) fn encode(&self) -> Bytes {
         rmp_serde::to_vec_named(self).expect("writing to memory does not fail").into()

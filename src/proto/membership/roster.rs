@@ -32,6 +32,7 @@ static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     local_url: None,
     page_ports: Vec::new(),
     database: DatabaseAccess::Unknown,
+    impediments: crate::proto::Impediments::NONE,
     moved_to: None,
     catalog: super::catalog::Catalog::EMPTY,
 };
@@ -52,10 +53,10 @@ impl Member {
         self.announcement.as_deref().unwrap_or(&DEFAULT_ANNOUNCEMENT)
     }
 
-    /// Returns whether the node leaves its work to those with a database.
+    /// Returns what keeps the node from working, as far as it announces that.
     #[cfg(feature = "node")]
-    pub(crate) fn has_lost_database(&self) -> bool {
-        self.announcement().database == DatabaseAccess::Lost
+    pub(crate) fn impediments(&self) -> crate::proto::Impediments {
+        self.announcement().all_impediments()
     }
 
     /// Returns the node's state.
@@ -156,13 +157,6 @@ impl Roster {
         peers.filter(|member| {
             matches!(member.announcement().database, DatabaseAccess::Near | DatabaseAccess::Far)
         })
-    }
-
-    /// Returns the other nodes that leave their work to those with a database.
-    #[cfg(feature = "sqlx-0_9")]
-    pub(crate) fn peers_that_lost_database(&self) -> impl Iterator<Item = &Member> {
-        let peers = self.0.iter().filter(|member| !member.this);
-        peers.filter(|member| member.has_lost_database())
     }
 
     /// Returns the newest version of the protocol that all nodes speak. While a cluster is upgraded

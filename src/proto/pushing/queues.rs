@@ -8,7 +8,7 @@ use std::{fmt, sync::Arc};
 use crate::{
     id::{PushKey, TopicName},
     message::Message,
-    proto::{OpenPush, membership::liveness::hash},
+    proto::{OpenPush, duties::hash},
 };
 
 /// The first bytes of an envelope: see `wire/channels.rs`. No text begins with them, because they are not UTF-8.

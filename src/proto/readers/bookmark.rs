@@ -16,7 +16,7 @@ use std::{
 
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
-    proto::{Entry, Position, limits::REMEMBERED_FOR, membership::liveness::hash, position::PAST},
+    proto::{Entry, Position, duties::hash, limits::REMEMBERED_FOR, position::PAST},
 };
 
 /// The bit that marks the number of a further entry.

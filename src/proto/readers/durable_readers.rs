@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     id::TopicName,
-    proto::{
-        Position, ReaderKey, Records, Selection, TopicState, membership::liveness::hash,
-        replica::Origins,
-    },
+    proto::{Position, ReaderKey, Records, Selection, TopicState, duties::hash, replica::Origins},
 };
 
 /// The topic of the subscriptions that only choose a node for a job. Nothing is published there.

@@ -97,8 +97,6 @@ pub(in crate::proto) struct Subscriptions {
     pub(in crate::proto) durable: DurableReaders,
     /// True once this node has had a link.
     has_joined_cluster: bool,
-    /// True once the node stops. Its exclusive subscriptions then get no further message.
-    pub(in crate::proto) is_node_stopping: bool,
     pub(in crate::proto) wakes: Vec<SubscriptionKey>,
 }
 

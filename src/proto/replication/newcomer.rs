@@ -65,7 +65,7 @@ impl Newcomer {
         self.awaited_until
     }
 
-    pub(super) fn is_late(&self) -> bool {
+    pub(in crate::proto) fn is_late(&self) -> bool {
         self.awaited_until.is_none()
     }
 }

@@ -43,7 +43,6 @@ thresholds! {
     Keys: "The key of a published message is forgotten early.",
     LostPeerTime: "Pushes are acknowledged without the copies of peers that are lost.",
     MessageAge: "A message expires before all its readers have it.",
-    MinorityTime: "A node that has lost most of its cluster lets sessions expire again.",
     MissingPushes: "A push number that never came counts as handled.",
     NamedPushAge: "The name of a push is forgotten after ten minutes.",
     NamedPushes: "The name of a push is forgotten early.",

@@ -13,7 +13,7 @@ use super::{Answer, Server};
 use crate::{
     hub::{AccessPermit, Incident, MissedEnd, Validity, connection::Transport},
     id::{SessionId, TopicName},
-    proto::{Core, Parting, Position},
+    proto::{Act, Core, Parting, Position},
     server::{
         Body, ClientVersion, ConnectionPermit, Greeting, Negotiation, Purpose, attaching,
         encoding::dialect::Dialect,
@@ -122,7 +122,7 @@ impl Server {
                 let hub = Arc::clone(&self.hub);
                 let is_version1 = parts.version < Version::HTTP_2;
                 let response = answer.map(move |(Ok(mut response) | Err(mut response))| {
-                    if is_version1 && hub.turned_away().is_some() {
+                    if is_version1 && !hub.may(Act::Stay) {
                         responses::end_connection(&mut response);
                     }
                     response

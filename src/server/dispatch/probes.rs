@@ -7,7 +7,7 @@ use hyper::upgrade::OnUpgrade;
 use super::{Answer, Server};
 use crate::{
     base::clock,
-    proto::wire::postman::ProbeAnswer,
+    proto::{Act, wire::postman::ProbeAnswer},
     server::{
         Body,
         http::responses,
@@ -50,7 +50,7 @@ impl Server {
             let mut response =
                 if path == LIVENESS && tasks.failure().is_none() && !tasks.is_cancelled() {
                     ok()
-                } else if let Some(why) = self.hub.why_unready(&self.tasks) {
+                } else if let Some(why) = self.hub.why_not(Act::Ready) {
                     responses::elsewhere(&why)
                 } else {
                     ok()
@@ -62,7 +62,7 @@ impl Server {
 
     /// Answers a client's probe with this node's readiness and the id of its cluster.
     pub(super) fn answer_probe(&self, parts: &Parts) -> Response<Body> {
-        let mut response = match self.hub.why_unready(&self.tasks) {
+        let mut response = match self.hub.why_not(Act::Ready) {
             Some(why) => responses::elsewhere(&why),
             None => {
                 let cluster = self.browser_cookies.cluster_id.as_str().to_owned();

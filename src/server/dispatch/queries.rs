@@ -14,7 +14,7 @@ use crate::{
     id::TopicName,
     message::{Message, Refusal, event::Named, refusal::code},
     proto::{
-        ChannelPart, Close,
+        Act, ChannelPart, Close,
         wire::{
             MAX_MESSAGE_BYTES,
             channels::{LATE_FAILURE, QUERY_HEADER},
@@ -62,7 +62,7 @@ impl Server {
             let answer = tokio::select! {
                 biased;
                 answer = mailbox.ask_for_answer(&hub, &permit, Call::Message(query)) => answer?,
-                () = hub.join_status().until_unfit() => return Err(left_to_other_nodes()),
+                () = hub.until_impediments(|set| !set.allows(Act::Serve)) => return Err(left_to_other_nodes()),
             };
             Ok(Body::from(answer.unwrap_or_else(|| Message::text("null")).as_bytes().clone()))
         });

@@ -13,6 +13,7 @@ use super::{Answer, BODY_TIMEOUT, Server};
 use crate::{
     base::logging::debug,
     hub::{Requester, connection::Transport},
+    proto::Act,
     server::{
         Body, Parameters, Posted,
         http::responses,
@@ -171,13 +172,9 @@ impl Server {
     /// Waits until this node is ready. Returns the response that sends a new client to another node, if this one is
     /// not ready in time, or accepts no new clients.
     async fn accept_new_client(&self) -> Result<(), Response<Body>> {
-        if let Some(why) = self.hub.until_ready(crate::hub::CATCH_UP_TIMEOUT).await {
-            return Err(responses::elsewhere(&why));
-        }
-        if self.hub.turned_away().is_some() {
-            return Err(responses::elsewhere("this node accepts no new clients"));
-        }
-        Ok(())
+        let why = self.hub.until_admitting(crate::hub::CATCH_UP_TIMEOUT).await;
+        why.or_else(|| self.hub.why_not(Act::Stay))
+            .map_or(Ok(()), |why| Err(responses::elsewhere(&why)))
     }
 
     /// Answers a poll with the next packets of its connection.

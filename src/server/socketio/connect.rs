@@ -25,7 +25,7 @@ use crate::{
     hub::{AccessPermit, Call, Denial, Intent, Rejection, connection::Transport},
     id::{InvalidTopicName, SessionId, TopicName},
     message::{Refusal, refusal::code},
-    proto::{Attached, ChannelPart, Close, CloseCode, Core, Offsets, Position},
+    proto::{Act, Attached, ChannelPart, Close, CloseCode, Core, Offsets, Position},
     server::{Feed, Negotiation, attaching},
 };
 
@@ -310,7 +310,7 @@ impl EngineConnection {
     /// Attaches a new session.
     async fn begin(&self, permit: &AccessPermit) -> Result<Feed, Denied> {
         let hub = &self.endpoint.hub;
-        if hub.turned_away().is_some() {
+        if !hub.may(Act::Stay) {
             return Err(Denied::Elsewhere);
         }
         let (resume_id, may_evict) = (None, false);
@@ -335,7 +335,7 @@ impl EngineConnection {
         let is_known = |core: &Core| {
             core.replica().session_of(session, permit.topic(), permit.holder()).is_some()
         };
-        if endpoint.hub.turned_away().is_some() || !endpoint.hub.with(|core, _| is_known(core)) {
+        if !endpoint.hub.may(Act::Stay) || !endpoint.hub.with(|core, _| is_known(core)) {
             return None;
         }
         let feed = self.open(Some(session), offset.clone(), permit).await;

@@ -22,7 +22,7 @@ use crate::{
     base::clock,
     id::SortKey,
     proto::{
-        StartAt,
+        Act, StartAt,
         wire::{map_event::MapEvent, maps::Checksum},
     },
 };
@@ -83,7 +83,7 @@ impl<T> MapChanges<T> {
     where
         T: DeserializeOwned,
     {
-        self.topic.hub.until_caught_up().await;
+        self.topic.hub.until_impediments(|set| set.allows(Act::Read)).await;
         loop {
             if let Some((key, value)) = self.queued.pop_front() {
                 let value = value.map(|value| parse_value(&key, value.as_bytes())).transpose();
@@ -121,7 +121,9 @@ impl<T> MapChanges<T> {
             return;
         }
         let mut gone = self.orders.clone();
-        for entry in self.topic.copy_of_map().entries() {
+        for entry in
+            self.topic.hub.read(|core| core.replica().maps().copy_of(self.topic.name())).entries()
+        {
             if gone.remove(entry.key) != Some(entry.order) {
                 self.queue(entry.key.to_owned(), Some((entry.value, entry.order)));
             }

@@ -86,7 +86,7 @@ fn the_next_subscription_of_a_node_continues_where_the_last_one_ended() {
 #[test]
 fn the_first_exclusive_subscription_sets_the_start_position_for_all() {
     let mut nodes = Nodes::new([1, 2]);
-    let is_next = nodes.get(1).peers.liveness.rank("subscription /a\na") == 0;
+    let is_next = is_first(&mut nodes, 1, "subscription /a\na");
     let [first, reader] = if is_next { [2, 1] } else { [1, 2] };
     let subscribe = |nodes: &mut Nodes, id: u64| {
         let (selection, now) = (Selection::Topic(topic()), nodes.now);
@@ -111,11 +111,8 @@ fn exclusive_subscriptions_that_begin_together_read_a_message_once() {
             let (selection, now) = (Selection::Topic(topic()), nodes.now);
             (id, nodes.get(id).subscribe_exclusively(name, selection, &StartAt::Now, now).0)
         });
-        let reader = if nodes.get(1).peers.liveness.rank(&format!("subscription /a\n{name}")) == 0 {
-            1
-        } else {
-            2
-        };
+        let reader =
+            if is_first(&mut nodes, 1, &format!("subscription /a\n{name}")) { 1 } else { 2 };
         let (now, to) = (nodes.now, crate::proto::Recipients::Everyone);
         nodes.get(reader).publish(&topic(), to, "m".into(), now).unwrap();
         let mut all = Vec::new();
@@ -310,4 +307,9 @@ fn a_joining_session_gets_the_latest_message_whatever_its_age() {
     let texts: Vec<_> =
         batch.entries.iter().map(|entry| entry.message().as_text().unwrap()).collect();
     assert_eq!((&texts[..], batch.gaps.len()), (&["3"][..], 0));
+}
+
+fn is_first(nodes: &mut Nodes, id: u64, duty: &str) -> bool {
+    let (duty, now) = (crate::proto::duties::Duty::named(duty), nodes.now);
+    nodes.get(id).rank(crate::proto::Act::TakeJob, duty, now) == Some(0)
 }

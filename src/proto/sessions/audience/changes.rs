@@ -105,7 +105,6 @@ impl Audiences {
 
     /// Begins the grace period after a restart again when the node is first ready, because no client could return
     /// before.
-    #[cfg(feature = "node")]
     pub(in crate::proto) fn handle_ready(
         &mut self,
         replica: &Replica,

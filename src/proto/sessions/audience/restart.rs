@@ -30,7 +30,6 @@ impl RestartGrace {
     }
 
     /// Moves the end of the period. Returns false, and does nothing, if it was moved before.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node has a start"))]
     pub(super) fn try_renew(&mut self, until: Instant) -> bool {
         if self.is_renewed {
             return false;

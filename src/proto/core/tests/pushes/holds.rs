@@ -1,17 +1,7 @@
 //! Pushes on a node that has started from a store, while the store's other member is absent.
 
-use std::net::SocketAddr;
-
 use super::*;
-use crate::proto::core::{members::MemberFacts, tests::snapshots::parts_of};
-
-const STEP: Duration = Duration::from_millis(250);
-
-/// What the disk of a node has.
-struct Store {
-    writer: NodeId,
-    checkpoint: Vec<SnapshotPart>,
-}
+use crate::proto::core::tests::members::{STEP, Store};
 
 impl Nodes {
     /// Returns nodes 1 and 2, which know each other as members, and the attachment of a client on node 2.
@@ -21,42 +11,6 @@ impl Nodes {
         let attachment = nodes.attach(2);
         (nodes, attachment)
     }
-
-    fn store(&mut self, id: u64) -> Store {
-        let core = self.get(id);
-        Store { writer: core.id(), checkpoint: parts_of(core) }
-    }
-
-    fn start_from(&mut self, id: u64, store: Store) {
-        let mut core = Core::new(NodeId::from_bits(id), CoreLimits::default());
-        core.load_checkpoint(store.checkpoint, self.now);
-        core.finish_loading(self.now);
-        core.replace_writer(&[store.writer], address_of(core.id()), self.now);
-        self.add(core);
-    }
-
-    fn pass_as_members(&mut self, time: Duration) {
-        let end = self.now + time;
-        while self.now < end {
-            let live_addrs: Vec<_> = self.cores.keys().copied().map(address_of).collect();
-            for core in self.cores.values_mut() {
-                let facts = MemberFacts {
-                    addr: address_of(core.id()),
-                    live_addrs: live_addrs.clone(),
-                    is_admitted: true,
-                    is_link_overdue: false,
-                    forget_lost_after: None,
-                };
-                core.check_members(&facts, self.now);
-            }
-            self.pass(STEP, STEP);
-        }
-    }
-}
-
-/// Nodes whose ids end in the same digit run on the same machine.
-fn address_of(node: NodeId) -> SocketAddr {
-    SocketAddr::from(([10, 0, 0, (node.to_bits() % 10) as u8], 7946))
 }
 
 /// Cuts the power while push 1 is open. Node 11 starts from node 1's store, and gets push 2. Returns node 2's store.

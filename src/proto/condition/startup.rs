@@ -12,6 +12,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::Surroundings;
 use crate::proto::Position;
 
 /// How long a node expects to meet further peers, after its start or its last round.
@@ -21,15 +22,17 @@ const MEETS_WITHIN: Duration = Duration::from_secs(5);
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 const MAX_ROUNDS: u32 = 3;
 
-/// A node stops catching up after a round of `LONGEST_ROUND`, or after `LONGEST_STALL` without a peer that has more.
-const LONGEST_ROUND: Duration = Duration::from_secs(3_600);
+/// For how long no live peer may have what a node lacks, before the node takes that for lost with its nodes.
 const LONGEST_STALL: Duration = Duration::from_secs(15);
 
 /// The progress of a node's first catch-up with its cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Startup {
     state: State,
-    is_too_small: bool,
+    /// The most peers that the node has had at one time.
+    most_peers: usize,
+    /// How many operations the node has given up, until the driver takes that number.
+    pub(super) given_up: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -50,94 +53,112 @@ struct Round {
     peers: usize,
     number: u32,
     since: Instant,
-    /// When a linked peer last had anything that the node lacks.
+    /// How many operations of the target the node lacks.
+    lacks: u64,
+    /// When a live peer last had anything that the node lacks.
     last_obtainable_at: Instant,
 }
 
 /// The status of a node's search for its cluster.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Search {
-    pub(crate) is_going_on: bool,
+#[expect(clippy::exhaustive_structs, reason = "any values are right")]
+pub struct Search {
+    /// True while the node has a reason not to start alone.
+    pub is_going_on: bool,
     /// True while the cluster has fewer nodes than the application asks for.
-    pub(crate) is_too_small: bool,
+    pub is_too_small: bool,
 }
 
 /// The inputs of [`Startup::advance`].
-pub(in crate::proto) struct StartupFacts {
+pub(super) struct StartupFacts {
     /// The operations that the node has applied, also of retired origins. Nothing of a snapshot counts until it is
     /// complete.
-    pub(in crate::proto) applied: Position,
-    /// How many peers are linked. `heard_of` covers the operations that they have.
-    pub(in crate::proto) peers: usize,
-    pub(in crate::proto) heard_of: Position,
-    pub(in crate::proto) is_restoring: bool,
-    pub(in crate::proto) search: Search,
+    applied: Position,
+    /// How many peers are linked.
+    peers: usize,
+    /// Covers the operations that the live peers have.
+    heard_of: Position,
+    is_restoring: bool,
+    is_searching: bool,
+    allows_split_brain: bool,
 }
 
 /// The stage of a starting node's catch-up.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Stage {
-    /// The node may meet further peers in a moment.
+#[non_exhaustive]
+pub enum Stage {
+    /// The node searches for its cluster, or may meet further peers in a moment.
     Meeting,
-    /// The node has not found its cluster within `MEETS_WITHIN`.
-    Stranded,
     /// The node lacks this many operations.
     Behind(u64),
-    /// The node has just given up waiting for this many operations.
-    TimedOut(u64),
+    /// The start is over.
     Done,
 }
 
+impl StartupFacts {
+    pub(super) fn of(around: &Surroundings<'_>, search: Search) -> Self {
+        let Surroundings { peers, replica, members, is_restoring, .. } = *around;
+        let mut heard_of = Position::new();
+        for peer in peers.live() {
+            heard_of.merge(&peer.have);
+        }
+        replica.strip(&mut heard_of);
+        Self {
+            applied: replica.known().clone(),
+            peers: peers.iter().filter(|(_, peer)| peer.linked && !peer.unreachable).count(),
+            heard_of,
+            is_restoring,
+            is_searching: search.is_going_on,
+            allows_split_brain: members.rules.allows_split_brain,
+        }
+    }
+}
+
 impl Startup {
-    /// Makes all transitions that `facts` allow, and returns the stage that the node has reached.
+    /// Makes all transitions that `facts` allow.
     ///
     /// A starting node alternates between two states. In `Meeting`, it waits up to `MEETS_WITHIN` for further peers. In
     /// `Behind`, it catches up with what its peers had when the round began. A round that took long is followed by
-    /// another, up to `MAX_ROUNDS`. `Stranded` means that the wait is over, but the search for the cluster is not.
-    pub(in crate::proto) fn advance(&mut self, facts: &StartupFacts, now: Instant) -> Stage {
-        self.is_too_small = facts.search.is_too_small;
+    /// another, up to `MAX_ROUNDS`.
+    ///
+    /// It gives up what only dead peers had. But if it has had two or more peers, and has lost them all, it is more
+    /// likely cut off, and waits.
+    pub(super) fn advance(&mut self, facts: &StartupFacts, now: Instant) {
+        self.most_peers = self.most_peers.max(facts.peers);
+        let may_give_up = facts.peers > 0 || self.most_peers < 2 || facts.allows_split_brain;
         loop {
             self.state = match &mut self.state {
-                State::Done => return Stage::Done,
+                State::Done => return,
                 State::Meeting { peers, .. } if facts.peers > *peers => {
                     State::Behind(Round::new(1, facts, now))
                 }
                 State::Meeting { until, peers } => {
                     *peers = facts.peers; // Another node may take the place of one that is lost.
-                    if now < *until.get_or_insert(now + MEETS_WITHIN) {
-                        return Stage::Meeting;
-                    }
-                    if facts.search.is_going_on {
-                        return Stage::Stranded;
+                    if now < *until.get_or_insert(now + MEETS_WITHIN) || facts.is_searching {
+                        return;
                     }
                     State::Done
                 }
-                State::Behind(round) => match round.missing_operations(facts, now) {
-                    Some(lacks) if round.is_late(now) => {
-                        self.state = State::Meeting { until: Some(now), peers: facts.peers };
-                        return Stage::TimedOut(lacks);
+                State::Behind(round) => {
+                    if round.try_finish(facts, now) {
+                        round.next(facts, now)
+                    } else if may_give_up && now >= round.last_obtainable_at + LONGEST_STALL {
+                        self.given_up = Some(round.lacks);
+                        State::Meeting { until: Some(now), peers: facts.peers }
+                    } else {
+                        return;
                     }
-                    Some(lacks) => return Stage::Behind(lacks),
-                    None if now >= round.since + SHORT_ROUND && round.number < MAX_ROUNDS => {
-                        State::Behind(Round::new(round.number + 1, facts, now))
-                    }
-                    None => State::Meeting { until: None, peers: round.peers },
-                },
+                }
             };
         }
     }
 
-    pub(super) fn is_behind(&self) -> bool {
-        matches!(self.state, State::Behind(_))
-    }
-
-    pub(in crate::proto) fn is_done(&self) -> bool {
-        matches!(self.state, State::Done)
-    }
-
-    /// Returns whether the node waits for operations, or for further nodes.
-    pub(super) fn is_waiting(&self) -> bool {
-        self.is_behind() || self.is_too_small && !self.is_done()
+    pub(super) fn stage(&self) -> Stage {
+        match &self.state {
+            State::Meeting { .. } => Stage::Meeting,
+            State::Behind(round) => Stage::Behind(round.lacks),
+            State::Done => Stage::Done,
+        }
     }
 }
 
@@ -156,30 +177,35 @@ impl Round {
             peers: facts.peers,
             number,
             since: now,
+            lacks: 0,
             last_obtainable_at: now,
         }
     }
 
-    /// Returns how many operations of this round's target the node lacks, or `None` if it has all and restores no
+    /// Counts the operations of this round's target that the node lacks, and returns whether it has all and restores no
     /// snapshot. Sets `last_obtainable_at` to `now` while a snapshot is being restored, or a peer still has a missing
     /// operation.
-    fn missing_operations(&mut self, facts: &StartupFacts, now: Instant) -> Option<u64> {
+    fn try_finish(&mut self, facts: &StartupFacts, now: Instant) -> bool {
         // A peer that is left may be behind itself, so the target stays.
         let is_coming =
             |(origin, next)| facts.applied.get(origin) < Ord::min(next, facts.heard_of.get(origin));
         if facts.is_restoring || self.target.iter().any(is_coming) {
             self.last_obtainable_at = now;
         }
-        let operations = self
+        self.lacks = self
             .target
             .iter()
             .filter_map(|(origin, next)| next.since(facts.applied.get(origin)))
             .sum();
-        (operations > 0 || facts.is_restoring).then_some(operations)
+        self.lacks == 0 && !facts.is_restoring
     }
 
-    fn is_late(&self, now: Instant) -> bool {
-        now >= self.since + LONGEST_ROUND || now >= self.last_obtainable_at + LONGEST_STALL
+    /// Returns what follows this round, which is finished.
+    fn next(&self, facts: &StartupFacts, now: Instant) -> State {
+        if now >= self.since + SHORT_ROUND && self.number < MAX_ROUNDS {
+            return State::Behind(Self::new(self.number + 1, facts, now));
+        }
+        State::Meeting { until: None, peers: self.peers }
     }
 }
 
@@ -202,9 +228,11 @@ mod tests {
                 peers,
                 heard_of: at(heard_of),
                 is_restoring: false,
-                search: Search::default(),
+                is_searching: false,
+                allows_split_brain: false,
             };
-            match startup.advance(&facts, began + Duration::from_secs(second)) {
+            startup.advance(&facts, began + Duration::from_secs(second));
+            match startup.stage() {
                 Stage::Behind(operations) => Some(operations),
                 _ => None,
             }
@@ -237,6 +265,15 @@ mod tests {
             missing_operations([(0, 2, 100, 0), (9, 1, 10, 10), (15, 1, 10, 10)]),
             [Some(100), Some(90), None]
         );
+    }
+
+    #[test]
+    fn no_time_ends_the_wait_for_what_a_live_peer_has_or_for_several_lost_peers() {
+        assert_eq!(
+            missing_operations([(0, 1, 100, 0), (9_999, 1, 100, 10)]),
+            [Some(100), Some(90)]
+        );
+        assert_eq!(missing_operations([(0, 2, 100, 0), (9_999, 0, 0, 10)]), [Some(100), Some(90)]);
     }
 
     #[test]
