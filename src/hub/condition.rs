@@ -120,16 +120,18 @@ impl Hub {
     }
 
     /// Returns why this node lets no request in, if it does not. A starting node first waits: for a few seconds while
-    /// it searches for its cluster, and then for `patience`.
+    /// it searches for most of its cluster, and then for `patience`.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future changes nothing.
     pub(crate) async fn until_admitting(&self, patience: Duration) -> Option<String> {
-        if !self.may(Act::Admit) && !self.has_started() {
+        if !self.may(Act::Admit) && (!self.has_started() || self.condition.is_new.load(Relaxed)) {
             // Boxed, because each request has this future.
             Box::pin(async {
-                let has_found = self.until_impediments(|set| !set.contains(Impediment::Searching));
+                let has_found = self.until_impediments(|set| {
+                    !set.contains(Impediment::Searching) && !set.contains(Impediment::Minority)
+                });
                 let _ =
                     timeout_at((self.condition.created_at + FINDS_WITHIN).into(), has_found).await;
                 let is_decided =

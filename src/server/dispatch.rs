@@ -144,7 +144,7 @@ impl Server {
         }
         responses::add(&mut response, &app_headers);
         responses::allow_origin(&mut response, &request, &self.connect_policy.origins);
-        if request.version() < Version::HTTP_2 && !self.hub.may(Act::Stay) {
+        if request.version() < Version::HTTP_2 && !self.hub.may(Act::Ready) {
             responses::end_connection(&mut response);
         }
         match *request.method() {

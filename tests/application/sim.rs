@@ -222,8 +222,10 @@ fn a_client_gets_missed_messages_on_another_node() {
 }
 
 #[test]
-fn only_the_sessions_of_the_minority_expire_when_a_partition_lasts_too_long() {
-    let cluster = cluster(3, &Chat::default());
+fn only_the_sessions_of_the_smaller_side_expire_when_a_split_brain_lasts_too_long() {
+    let chat = Chat::default();
+    let builder = Cluster::builder(3).route("/chat/{room}", move || chat.clone());
+    let cluster = builder.allow_split_brain(true).start().unwrap();
     let (ana, bob) = (cluster.client(0, ROOM), cluster.client(1, ROOM));
     cluster.run_for(seconds(1));
     cluster.partition(0, 1);

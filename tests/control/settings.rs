@@ -255,6 +255,7 @@ fn with_everything(place: &Place) -> Builder {
         .wait_for_seat(true)
         .min_nodes(2)
         .keep_min_nodes(true)
+        .allow_split_brain(true)
         .forget_lost_after(Duration::from_secs(3_600))
         .role("edge")
         .tag("zone", "a")

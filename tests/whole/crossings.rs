@@ -8,7 +8,7 @@ use std::{
 use exosphere::{
     History, Message, Session,
     client::{Client, Event},
-    sim::Cluster,
+    sim::{Builder, Cluster},
 };
 use serde_json::{Value, json};
 use tokio::{
@@ -22,7 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const DELAY: Duration = Duration::from_millis(2);
 
 /// Starts three nodes. Their handler records each run, sends an event, waits, and answers.
-fn start(seed: u64) -> (Cluster, Arc<Mutex<Vec<Message>>>) {
+fn start(builder: Builder) -> (Cluster, Arc<Mutex<Vec<Message>>>) {
     let runs = Arc::<Mutex<Vec<Message>>>::default();
     let recorded = Arc::clone(&runs);
     let handler = move |session: Session, message: Message| {
@@ -34,7 +34,7 @@ fn start(seed: u64) -> (Cluster, Arc<Mutex<Vec<Message>>>) {
             Ok::<_, exosphere::Close>(())
         }
     };
-    (Cluster::builder(seed).route("/live", move || handler.clone()).start().unwrap(), runs)
+    (builder.route("/live", move || handler.clone()).start().unwrap(), runs)
 }
 
 fn cut_off(cluster: &Cluster, node: usize) {
@@ -88,7 +88,7 @@ fn the_side_that_a_client_has_left_takes_none_of_its_calls() {
     for transport in ["sse", "long-polling"] {
         // The nodes may not have noticed the partition yet.
         for (lone, age) in [(0, 0), (0, 5), (2, 0), (2, 5)] {
-            let (cluster, runs) = start(1);
+            let (cluster, runs) = start(Cluster::builder(1).allow_split_brain(true));
             let uplink = Uplink::new(cluster.entrance(), DELAY, false);
             let listen = format!("&X-Atmosphere-Transport={transport}");
             let mut first = cluster.run(Response::to(&uplink, 0, &listen, ""));
@@ -117,7 +117,7 @@ fn the_side_that_a_client_has_left_takes_none_of_its_calls() {
 
 #[test]
 fn a_call_that_polls_have_overtaken_is_accepted_in_a_whole_cluster() {
-    let (cluster, _) = start(1);
+    let (cluster, _) = start(Cluster::builder(1));
     let uplink = Uplink::new(cluster.entrance(), DELAY, false);
     let poll = "&X-Atmosphere-Transport=long-polling";
     cluster.run(async {
@@ -136,7 +136,7 @@ fn a_polling_client_behind_round_robin_gets_its_answers_in_a_partition() {
         entropy::draw_from(1);
         let mut waits = Vec::new();
         for seed in 0..crate::seeds(6) {
-            let (cluster, runs) = start(seed);
+            let (cluster, runs) = start(Cluster::builder(seed));
             let uplink = Uplink::new(cluster.entrance(), DELAY, true);
             // The other balancers choose a node for each connection.
             if seed < 3 {
@@ -169,7 +169,7 @@ fn a_polling_client_behind_round_robin_gets_its_answers_in_a_partition() {
 fn a_subscription_that_only_an_unreachable_node_knew_continues_with_a_gap() {
     let builder = Cluster::builder(1).route("/{any}", || async |_: Session, _: Message| Ok(()));
     let builder = builder.authorize("/room", async |_| Ok(())).history("/room", History::default());
-    let cluster = builder.start().unwrap();
+    let cluster = builder.allow_split_brain(true).start().unwrap();
     let uplink = Uplink::new(cluster.entrance(), DELAY, true);
     let dialer = uplink.clone();
     let builder = Client::builder(["ws://127.0.0.1:1/live"]).dial_with(move |_| dialer.connect(0));

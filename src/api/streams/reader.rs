@@ -87,7 +87,8 @@ struct WriterNode {
 
 impl TextStream {
     /// Returns a reader of the latest run, from its beginning. Returns `None` if the stream was never started, or
-    /// has expired. That takes a moment, because the start may be on its way to this node.
+    /// has expired. That takes a moment, because the start may be on its way to this node. Waits while this node is
+    /// not ready.
     ///
     /// # Cancel safety
     ///
@@ -124,6 +125,11 @@ impl TextStream {
             Some(())
         };
         tokio::time::timeout(GONE_FOR, appears).await == Ok(Some(()))
+    }
+
+    /// Returns false if this node cannot tell the state of the stream, and is not about to.
+    pub(super) async fn is_ready(&self) -> bool {
+        self.topic.hub.read_current(|_| ()).await.is_ok()
     }
 
     /// Returns the latest run (one writing, from start to end) of the text stream, if `is_expected` accepts it.

@@ -37,8 +37,8 @@ impl TextStream {
     /// While no part comes, an event of the type `alive` comes every 3 s.
     ///
     /// An `EventSource` that reconnects continues where it has stopped, on any node. It gets 204, which closes it,
-    /// after the end, and if there is no such stream. A node that has just lost all its peers cannot tell whether an
-    /// unknown stream exists elsewhere. For one minute, it tells the `EventSource` to retry instead.
+    /// after the end, and if there is no such stream. A node that is not ready tells it to retry instead. So does one
+    /// that has lost all its peers within the last minute, if it does not know the stream.
     ///
     /// # Cancel safety
     ///
@@ -50,12 +50,13 @@ impl TextStream {
         let from = last.and_then(|(run, parts)| Some((run.parse().ok()?, parts.parse().ok()?)));
         let reader = match (last, from) {
             (Some((_, END)), _) => return no_content(),
+            _ if !self.is_ready().await => return retry_later(),
             (_, Some((run, parts))) => self.continue_at(run, parts).await,
             _ => self.read().await,
         };
         let Some(reader) = reader else {
             if self.topic.hub.read(|core| core.view().may_be_cut_off(clock::now())) {
-                return event_stream(stream::iter([Ok("retry: 1000\n\n".into())]).boxed());
+                return retry_later();
             }
             return no_content();
         };
@@ -86,7 +87,7 @@ impl TextStream {
 
     /// Answers a request of the AI SDK's `useChat` with the whole stream, as the text of one message. Use it for the
     /// POST that starts an answer, and for the GET with which a page resumes. If there is no such stream, the status
-    /// is 204.
+    /// is 204. A node that is not ready answers 503.
     ///
     /// The message's `metadata.stream` is `open`, until it names the end: `finished`, `stopped` or `failed`. So a page
     /// can tell an answer that was cut off, whatever a proxy makes of that.
@@ -99,6 +100,9 @@ impl TextStream {
     /// Dropping the future or the response does not stop the stream.
     #[doc(alias = "useChat", alias = "vercel")]
     pub async fn ai_sdk_response(&self) -> Response<StreamBody> {
+        if !self.is_ready().await {
+            return empty(StatusCode::SERVICE_UNAVAILABLE);
+        }
         let Some(reader) = self.read().await else { return no_content() };
         let metadata = json!({ "stream": "open" });
         let start = chunk(
@@ -232,9 +236,18 @@ fn event_stream(writes: BoxStream<'static, io::Result<Bytes>>) -> Response<Strea
     response
 }
 
+/// Makes an `EventSource` ask again. Any status but 200 would close it.
+fn retry_later() -> Response<StreamBody> {
+    event_stream(stream::iter([Ok("retry: 1000\n\n".into())]).boxed())
+}
+
 fn no_content() -> Response<StreamBody> {
+    empty(StatusCode::NO_CONTENT)
+}
+
+fn empty(status: StatusCode) -> Response<StreamBody> {
     let mut response = Response::new(StreamBody(stream::empty().boxed()));
-    *response.status_mut() = StatusCode::NO_CONTENT;
+    *response.status_mut() = status;
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
 }

@@ -26,7 +26,7 @@ use crate::{
     },
     base::clock,
     id::NodeId,
-    proto::{MemberState, StartAt},
+    proto::{Act, MemberState, StartAt},
 };
 
 /// How long parts are gathered into one message, at first. Each message adds [`SLOWER_EACH`], so that the messages
@@ -200,6 +200,9 @@ impl TextStream {
         &self,
         is_meant: impl Fn(&StreamRun) -> bool,
     ) -> Result<bool, PublishError> {
+        if !self.is_ready().await {
+            return Err(PublishError::NotReady);
+        }
         let Some(run) = self.find(is_meant).await.filter(|run| !run.has_ended()) else {
             return Ok(false);
         };
@@ -233,7 +236,7 @@ impl StreamWriter {
     }
 
     /// Appends a part. Readers get it as it is, unless it has more than 64 KiB: then they get it in pieces. Waits if
-    /// parts come much faster than a person can read.
+    /// parts come much faster than a person can read, or pile up while this node is in a minority.
     ///
     /// Parts are sent in batches, every 30 ms at first. In the longest streams, the interval rises to about a second.
     ///
@@ -368,7 +371,8 @@ impl WriterTask {
     /// Batches become rarer as the stream grows. `stream_entries` receives all entries of the stream, and so shows
     /// whether somebody has stopped or restarted it.
     ///
-    /// After a pause of the process, first waits for the peers, because the stream may have been ended meanwhile.
+    /// After a pause of the process or a time in a minority, first waits for the peers, because the stream may have
+    /// been ended meanwhile.
     async fn run(
         mut self,
         mut commands: mpsc::Receiver<WriterCommand>,
@@ -389,6 +393,7 @@ impl WriterTask {
                 end = ended_elsewhere(self.run, &mut stream_entries, was_paused) => break end,
                 command = tokio::time::timeout(AWAKE_EVERY, next) => command,
             };
+            self.until_writable().await;
             if was_paused() && peers > 0 {
                 let known_paused = || true;
                 tokio::select! {
@@ -403,6 +408,7 @@ impl WriterTask {
             }
             next_batch_at = clock::now() + BATCH_FOR + SLOWER_EACH * self.published_messages;
         };
+        self.until_writable().await;
         let entry = StreamEntry::new(self.run, EntryKind::End(end.clone()));
         let end = entry.publish(&self.topic).map_or_else(|_| shutting_down(), |_| end);
         let counters = self.topic.hub.counters();
@@ -413,6 +419,12 @@ impl WriterTask {
         };
         counter.fetch_add(1, Ordering::Relaxed);
         end
+    }
+
+    /// Waits while this node has stopped. A writer that failed then could not even publish its end.
+    async fn until_writable(&self) {
+        let hub = &self.topic.hub;
+        hub.until_impediments(|set| set.allows(Act::Write) || !set.allows(Act::Record)).await;
     }
 
     /// Publishes an empty entry as a probe. Waits until `peers` other nodes have stored it and this node has caught up

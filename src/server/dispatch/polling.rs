@@ -122,7 +122,7 @@ impl Server {
                 let hub = Arc::clone(&self.hub);
                 let is_version1 = parts.version < Version::HTTP_2;
                 let response = answer.map(move |(Ok(mut response) | Err(mut response))| {
-                    if is_version1 && !hub.may(Act::Stay) {
+                    if is_version1 && !hub.may(Act::Ready) {
                         responses::end_connection(&mut response);
                     }
                     response

@@ -247,7 +247,9 @@ fn a_client_that_skips_a_copy_with_other_data_reports_a_gap() {
     }
     let room = || Channel::new(anyone).on("go", go);
     for room in [room(), room().history(History::default())] {
-        let cluster = cluster_with(room);
+        // The client must stay on the node that is cut off.
+        let app = App::with_state(Runs::default()).channel("/room", room);
+        let cluster = Cluster::builder(1).mount(app).allow_split_brain(true).start().unwrap();
         cluster.run(async {
             let ana = cluster.connect(0, "/live").await.unwrap();
             let room = ana.subscribe("/room").await.unwrap();

@@ -118,19 +118,20 @@ fn a_stream_whose_node_was_killed_cannot_be_stopped() {
 
 /// Method: the writer's node is cut off, and a jump of the clock makes that a pause.
 #[test]
-fn a_writer_that_stood_still_fails_if_a_reader_has_given_it_up() {
-    for (has_reader, is_paused) in [(true, true), (false, true), (true, false)] {
+fn a_writer_that_stood_still_or_was_cut_off_fails_if_a_reader_has_given_it_up() {
+    for (has_reader, is_paused) in [(true, true), (false, true), (true, false), (false, false)] {
         let (cluster, streams) = start(1);
         let writer = cluster.run(streams[0].start()).unwrap();
         cluster.partition(0, 1);
         cluster.partition(0, 2);
+        cluster.run_for(9 * SECOND);
         let seen = has_reader.then(|| cluster.run(read(&streams[1])));
         if is_paused {
             cluster.run(advance(5 * SECOND));
         }
         cluster.heal();
         let written = cluster.run(write(writer));
-        assert_eq!(written.is_err(), has_reader && is_paused);
+        assert_eq!(written.is_err(), has_reader);
         cluster.run_for(9 * SECOND);
         if written.is_err() {
             assert_eq!(Some(cluster.run(read(&streams[2]))), seen);
@@ -148,6 +149,8 @@ fn a_node_that_is_cut_off_or_has_just_woken_does_not_deny_a_stream() {
     assert_eq!(ask(1).status(), StatusCode::NO_CONTENT);
     let _writer = cluster.run(streams[0].start()).unwrap();
     assert_eq!(cluster.run(text(ask(2))), "retry: 1000\n\n");
+    assert_eq!(cluster.run(streams[2].ai_sdk_response()).status(), 503);
+    assert!(cluster.run(streams[2].stop()).is_err());
 
     let (cluster, streams) = start(1);
     cluster.run(advance(5 * SECOND));

@@ -23,9 +23,11 @@ const PATIENCE: Duration = Duration::from_secs(300);
 /// that machine has warned, `go_on` gets the disks of the others. Returns the calls that have run since the cut.
 async fn call_across_a_power_cut(
     dice: Dice,
+    allows_split_brain: bool,
     go_on: impl AsyncFnOnce(&Site, Vec<Image>),
 ) -> BTreeSet<u32> {
-    let site = Site::new(Cluster::new(3, NetConditions::CALM, dice), 1);
+    let mut site = Site::new(Cluster::new(3, NetConditions::CALM, dice), 1);
+    site.allows_split_brain = allows_split_brain;
     for machine in 0..3 {
         site.start(machine, None).await;
     }
@@ -45,8 +47,8 @@ async fn call_across_a_power_cut(
 
     site.start(0, Some(disks.remove(0))).await;
     let waiting = async {
-        let has_warned =
-            || site.cluster.node(0).report().warnings.iter().any(|it| it.kind == "held");
+        let kind = if allows_split_brain { "held" } else { "minority" };
+        let has_warned = || site.cluster.node(0).report().warnings.iter().any(|it| it.kind == kind);
         until("the node warns", 30 * SECOND, has_warned).await;
         sleep(30 * SECOND).await;
         assert_eq!(site.lock().begun, BTreeSet::new(), "a call has not waited for the hold");
@@ -71,17 +73,21 @@ async fn disks_during_call(site: &Site) -> Vec<Image> {
 
 #[test]
 fn an_open_call_runs_once_a_majority_is_back_although_its_client_has_called_again() {
-    simulate_isolated(1, async |dice| {
-        let start_second = async |site: &Site, mut disks: Vec<Image>| {
-            site.start(1, Some(disks.remove(0))).await;
-        };
-        assert_eq!(call_across_a_power_cut(dice, start_second).await, BTreeSet::from([1, 2]));
-    });
+    for allows_split_brain in [false, true] {
+        simulate_isolated(1, async move |dice| {
+            let start_second = async |site: &Site, mut disks: Vec<Image>| {
+                site.start(1, Some(disks.remove(0))).await;
+            };
+            let begun = call_across_a_power_cut(dice, allows_split_brain, start_second).await;
+            assert_eq!(begun, BTreeSet::from([1, 2]));
+        });
+    }
 }
 
 #[test]
-fn an_open_call_is_dropped_and_the_next_one_runs_if_no_member_returns() {
+fn a_minority_that_may_go_on_drops_an_open_call_and_runs_the_next_if_no_member_returns() {
     simulate_isolated(1, async |dice| {
-        assert_eq!(call_across_a_power_cut(dice, async |_, _| ()).await, BTreeSet::from([2]));
+        let begun = call_across_a_power_cut(dice, true, async |_, _| ()).await;
+        assert_eq!(begun, BTreeSet::from([2]));
     });
 }

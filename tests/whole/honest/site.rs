@@ -38,6 +38,7 @@ pub(super) struct Site {
     pub(super) cluster: Arc<Cluster>,
     /// The lasting minimum of nodes. 1 if there is none.
     pub(super) minimum: usize,
+    pub(super) allows_split_brain: bool,
     record: Arc<Mutex<Record>>,
     dir: Arc<tempfile::TempDir>,
 }
@@ -72,7 +73,7 @@ pub(super) struct Image(PathBuf);
 impl Site {
     pub(super) fn new(cluster: Arc<Cluster>, minimum: usize) -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
-        Self { cluster, minimum, record: Arc::default(), dir }
+        Self { cluster, minimum, allows_split_brain: false, record: Arc::default(), dir }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Record> {
@@ -87,6 +88,7 @@ impl Site {
         let app = app.channel("/line/{id}", Channel::new(anyone).on("record", record));
         let configure = |builder: Builder| {
             let builder = builder.discover(Discovery::own(Running(Arc::clone(&self.cluster))));
+            let builder = builder.allow_split_brain(self.allows_split_brain);
             builder.store(disk).min_nodes(self.minimum).keep_min_nodes(true).mount(app)
         };
         self.cluster.try_start(machine, configure).await.unwrap();

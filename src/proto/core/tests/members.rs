@@ -406,6 +406,6 @@ fn a_node_reads_nothing_after_a_pause_until_its_peers_have_answered() {
     nodes.now += 10 * SECOND;
     let now = nodes.now;
     assert!(!nodes.get(1).may(Act::Read, now));
-    nodes.pass_as_members(STEP);
-    assert!(nodes.get(1).may(Act::Read, now + STEP));
+    nodes.pass_as_members(2 * STEP);
+    assert!(nodes.get(1).may(Act::Read, now + 2 * STEP));
 }
