@@ -225,6 +225,9 @@ impl Hub {
 
     /// Reports the status of the search for the cluster to the core. Warns if the node has just given up operations.
     fn report_search(&self) {
+        if self.read(Core::has_members) {
+            self.join_status().allow_minority();
+        }
         let search = Search {
             is_going_on: self.join_status().obstacle(clock::now()).is_some(),
             is_too_small: self.join_status().is_too_small(),

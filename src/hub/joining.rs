@@ -3,7 +3,7 @@
 
 use std::{
     net::SocketAddr,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 
@@ -18,8 +18,11 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 /// How long a failure to reach a node counts. Discovery tries again sooner than that.
 const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(15);
 
-/// How long a node waits for nodes that discovery names. An address may be that of a program that cannot start.
+/// How long a node waits for a node that discovery names. An address may be that of a program that cannot start.
 const DISCOVERED_PEER_WAIT: Duration = Duration::from_secs(60);
+
+/// With this many peers that discovery names, a lone node is a minority.
+const OUTNUMBERING_PEERS: usize = 2;
 
 /// The progress of a node's search for its cluster. Once the node has joined, the search never begins again.
 #[derive(Debug, Default)]
@@ -27,6 +30,8 @@ pub(crate) struct JoinStatus {
     search: Mutex<Option<Search>>,
     /// How many peers the node must have at one time. Zero once it has had them.
     wanted_peers: AtomicUsize,
+    /// True if the peers that discovery names do not count as members.
+    may_be_outnumbered: AtomicBool,
     reachability: Mutex<Reachability>,
     /// The database of the application, if it is known. A peer with another one is refused.
     database: Mutex<Option<String>>,
@@ -60,6 +65,12 @@ impl JoinStatus {
     pub(crate) fn set_min_nodes(&self, nodes: usize, now: Instant) {
         self.wanted_peers.store(nodes.saturating_sub(1), Ordering::Relaxed);
         self.reachability().set_min_nodes(nodes, now);
+    }
+
+    /// Lets the node start alone however many peers discovery names: a minority may go on, or its store knows the
+    /// members better.
+    pub(crate) fn allow_minority(&self) {
+        self.may_be_outnumbered.store(true, Ordering::Relaxed);
     }
 
     /// Notes that discovery has answered, with or without addresses.
@@ -155,14 +166,23 @@ impl JoinStatus {
         const TOO_SMALL: &str =
             "the cluster has fewer nodes than `min_nodes` (EXOSPHERE_MIN_NODES) yet";
         self.update(now, |_| ());
-        let of_search = self.search.lock().as_ref().and_then(|search| search.obstacle(now));
+        let is_outnumbered = self.is_outnumbered();
+        let search = self.search.lock();
+        let of_search = search.as_ref().and_then(|search| search.obstacle(is_outnumbered, now));
         of_search.or_else(|| self.is_too_small().then_some(TOO_SMALL))
+    }
+
+    /// Returns whether the node would be a minority, if the peers that discovery names were running.
+    fn is_outnumbered(&self) -> bool {
+        !self.may_be_outnumbered.load(Ordering::Relaxed)
+            && self.reachability().silent_discovered_peers() >= OUTNUMBERING_PEERS
     }
 
     /// Ends the search if nothing keeps the node waiting. Otherwise applies `change` to it.
     fn update(&self, now: Instant, change: impl FnOnce(&mut Search)) {
+        let is_outnumbered = self.is_outnumbered();
         let mut current = self.search.lock();
-        current.take_if(|search| search.obstacle(now).is_none());
+        current.take_if(|search| search.obstacle(is_outnumbered, now).is_none());
         if let Some(search) = &mut *current {
             change(search);
         }
@@ -174,8 +194,8 @@ impl Search {
     ///
     /// `reachable_since` is when other nodes could first answer. `last_refusal` and `peer_discovered_at` are when a
     /// peer last refused this node, and when discovery last named another node. Each of these two counts only while it
-    /// is recent. A node that is one of its own seeds does not wait for named nodes.
-    fn obstacle(&self, now: Instant) -> Option<&'static str> {
+    /// is recent. A node that is one of its own seeds waits for named nodes only if it `is_outnumbered`.
+    fn obstacle(&self, is_outnumbered: bool, now: Instant) -> Option<&'static str> {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
         match self.reachable_since {
             None if self.has_backplane => {
@@ -188,6 +208,10 @@ impl Search {
             Some(since) if now < since + ANSWERS_WITHIN => {
                 Some("this node is looking for the other nodes")
             }
+            Some(_) if is_outnumbered => Some(
+                "discovery names several other nodes, and none has answered: start one, or set \
+                EXOSPHERE_ALLOW_SPLIT_BRAIN=true",
+            ),
             Some(since)
                 if is_recent(self.peer_discovered_at)
                     && !self.is_seed
@@ -241,6 +265,23 @@ mod tests {
             assert!(join_status.obstacle(late + Duration::from_secs(seconds)).is_some());
         }
         assert_eq!(join_status.obstacle(late + DISCOVERED_PEER_WAIT), None);
+    }
+
+    #[test]
+    fn a_node_that_would_be_a_minority_waits_until_discovery_names_fewer_peers() {
+        let peer = |port| vec![SocketAddr::from(([127, 0, 0, 1], port))];
+        for may_be_outnumbered in [false, true] {
+            let (join_status, start) = searching();
+            if may_be_outnumbered {
+                join_status.allow_minority();
+            }
+            join_status.handle_own_seed(start);
+            join_status.reachability().handle_named(0, vec![peer(1), peer(2)], start);
+            let late = start + 10 * DISCOVERED_PEER_WAIT;
+            assert_eq!(join_status.obstacle(late).is_none(), may_be_outnumbered);
+            join_status.reachability().handle_named(0, vec![peer(1)], late);
+            assert_eq!(join_status.obstacle(late), None);
+        }
     }
 
     #[test]

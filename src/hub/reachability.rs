@@ -310,9 +310,9 @@ impl Reachability {
         self.links.count
     }
 
-    /// Returns whether discovery names a peer that does not answer.
-    pub(crate) fn lacks_discovered_peer(&self) -> bool {
-        self.missing.keys().any(|missing| matches!(missing, Missing::Named(_)))
+    /// Returns how many of the peers that discovery names do not answer.
+    pub(crate) fn silent_discovered_peers(&self) -> usize {
+        self.missing.keys().filter(|missing| matches!(missing, Missing::Named(_))).count()
     }
 
     /// Returns whether a further lookup may find a node that is missing.

@@ -195,7 +195,8 @@ incidents! {
         `EXOSPHERE_ADVERTISE` or `Builder::advertise`";
     Frame, "frame": "closed the link to a peer that sent an invalid frame";
     Gossip, "gossip": "ignored an invalid gossip message";
-    CatchingUp, "catching_up": "catching up timed out: this node serves what it has. Replace one node at a time";
+    CatchingUp, "catching_up": "the only peers that had some operations have died, so this node starts \
+        without them. Replace one node at a time";
     PushWait, "push_wait": "pushes have waited for over 5 s for a node that may have had their session: look at the load \
         of that node, and at the link to it";
     AccessWait, "access_wait": "a node has not confirmed a removal, sign-out or recheck, so the user may still have \

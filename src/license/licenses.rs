@@ -354,7 +354,10 @@ impl Licenses {
             let limit = self.unlicensed;
             let effect = format!("running nodes continue, but the limit for new ones is {limit}");
             let advice = match reason {
-                NotInForce::NotYet { .. } => "until then, install the current licence".to_owned(),
+                NotInForce::NotYet { .. } => format!(
+                    "this machine's clock shows {}: set it if that is wrong, or else install the current licence",
+                    Day(super::grant::seconds(now))
+                ),
                 _ => self.advice(),
             };
             return Some((Self::NOT_IN_FORCE, format!("{reason}: {effect}; {advice}")));
@@ -664,6 +667,7 @@ mod tests {
     fn a_licence_that_does_not_apply_lets_the_first_node_start_and_says_why() {
         let reason = licenses(&undated(4)).not_in_force(day(99)).unwrap();
         assert_eq!(reason.to_string(), "the licence of Example Ltd begins on 1970-04-11");
+        assert!(licenses.date_warning(day(1)).unwrap().1.contains("clock shows 1970-01-02"));
         let grant = Grant { cluster: Some("other".to_owned()), ..Grant::new("a", 4).unwrap() };
         let mut other = licenses(&vendor().issue(&grant).unwrap());
         assert_eq!(seats(&mut other, &[], 100), 1);

@@ -8,6 +8,8 @@ mod bridges;
 #[cfg(all(unix, feature = "nats", feature = "redis"))]
 #[path = "../support/certificates.rs"]
 mod certificates;
+#[cfg(feature = "sim")]
+mod clocks;
 mod deploys;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod fail_stop;

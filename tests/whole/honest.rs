@@ -12,6 +12,7 @@
 //! The stores are real, so the times of a seed's steps vary a little.
 
 mod handlers;
+mod minorities;
 mod power_cuts;
 mod site;
 mod story;

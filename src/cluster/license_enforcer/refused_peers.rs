@@ -1,4 +1,4 @@
-//! The peers that have stopped because no seat was free.
+//! The peers that have stopped because they got no seat.
 
 use std::{
     collections::VecDeque,
@@ -43,7 +43,11 @@ impl RefusedPeers {
         if self.recent_refusals.iter().any(|refusal| refusal.node == node) {
             return;
         }
-        warn!(peer = %node.short(), %addr, "a node has stopped, because no licensed seat is free");
+        warn!(
+            peer = %node.short(),
+            %addr,
+            "a node has stopped, because it got no licensed seat: if one is free, check that node's clock"
+        );
         self.count += 1;
         self.recent_refusals.push_front(RefusedPeer {
             node,

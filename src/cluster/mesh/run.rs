@@ -727,7 +727,7 @@ impl MeshTask {
         ClusterFacts {
             members: members.into_iter().map(|(node, addr)| (node, (addr, state(node)))).collect(),
             is_searching,
-            lacks_discovered_peer: join_status.reachability().lacks_discovered_peer(),
+            lacks_discovered_peer: join_status.reachability().silent_discovered_peers() > 0,
         }
     }
 

@@ -67,7 +67,8 @@ impl Builder {
     /// wait again, so never scale below this size.
     ///
     /// With the default, a node starts a new cluster after 3 s if discovery works but lists no peers, or within a
-    /// minute if the listed peers never answer. It never becomes ready if a seed or the backplane rejects it.
+    /// minute if it lists one that never answers. If it lists several, the node waits for one of them, unless its store
+    /// knows the members. It never becomes ready if a seed or the backplane rejects it.
     ///
     /// A node that has found its cluster copies the state of a peer. Meanwhile, `/healthz` reports how many
     /// operations remain, and new clients wait for up to 2 s. `OPTIONS /` answers like `/healthz`, unless a route of

@@ -73,15 +73,16 @@ async fn disks_during_call(site: &Site) -> Vec<Image> {
 
 #[test]
 fn an_open_call_runs_once_a_majority_is_back_although_its_client_has_called_again() {
-    for allows_split_brain in [false, true] {
-        simulate_isolated(1, async move |dice| {
+    simulate_isolated(1, async |mut dice| {
+        for allows_split_brain in [false, true] {
             let start_second = async |site: &Site, mut disks: Vec<Image>| {
                 site.start(1, Some(disks.remove(0))).await;
             };
+            let dice = Dice::new(dice.below(1_000));
             let begun = call_across_a_power_cut(dice, allows_split_brain, start_second).await;
             assert_eq!(begun, BTreeSet::from([1, 2]));
-        });
-    }
+        }
+    });
 }
 
 #[test]
