@@ -396,6 +396,28 @@ mod tests {
     }
 
     #[test]
+    fn a_refusal_and_a_warning_name_the_memory_budget_if_it_has_lowered_the_limit() {
+        let advice = |limits: MapLimits, value: &'static str| {
+            let mut maps = Maps { limits, ..Maps::default() };
+            maps.try_merge(&name("/a", "1"), record(1, Some(value), start()));
+            let refusal = maps.exceeded_by(&name("/a", "2"), value).unwrap();
+            assert_eq!(maps.nearly_full().as_ref(), Some(&refusal));
+            refusal.setting
+        };
+        let (usual, long) = (MapLimits::default(), "1".repeat(2_000).leak());
+        assert_eq!(advice(usual.within(1_024), "1"), "memory_bytes");
+        assert_eq!(advice(usual.within(2_048), long), "memory_bytes");
+        assert_eq!(
+            advice(MapLimits { total_keys: 1, ..usual }.within(2_048), "1"),
+            "total_map_keys"
+        );
+        assert_eq!(
+            advice(MapLimits { total_bytes: 70, ..usual }.within(2_048), "1"),
+            "total_map_bytes"
+        );
+    }
+
+    #[test]
     fn a_clock_that_was_ahead_moves_only_the_key_that_it_wrote() {
         let (now, today) = (start(), Duration::from_secs(1_800_000_000));
         let ahead = WriteNumber::at(Time::NONE.next(Duration::ZERO, 2 * today, node(1)));

@@ -25,6 +25,8 @@ pub struct MapLimits {
     pub total_bytes: usize,
     /// How many removals are remembered. Beyond that, the oldest is forgotten. Defaults to 100,000.
     pub tombstones: usize,
+    /// The share of the memory budget to which the limits of all maps were lowered, in bytes. Defaults to none.
+    pub budget_bytes: Option<usize>,
 }
 
 impl Default for MapLimits {
@@ -35,6 +37,7 @@ impl Default for MapLimits {
             total_keys: 100_000,
             total_bytes: 64 << 20,
             tombstones: 100_000,
+            budget_bytes: None,
         }
     }
 }
@@ -47,6 +50,7 @@ impl MapLimits {
             total_keys: self.total_keys.min(keys),
             total_bytes: self.total_bytes.min(bytes),
             tombstones: self.tombstones.min(keys),
+            budget_bytes: Some(bytes),
             ..self
         }
     }
@@ -68,14 +72,24 @@ impl MapLimits {
             used,
             limit,
         };
+        let budget_keys = self.budget_bytes.map(|bytes| bytes / SNAPSHOT_BYTES_PER_KEY);
+        let of_all = |setting, unit, used, limit, budget| {
+            usage(if budget == Some(limit) { "memory_bytes" } else { setting }, unit, used, limit)
+        };
         match topic {
             Some(_) => [
                 usage("map_keys", Unit::Keys, size.keys, self.keys),
                 usage("map_bytes", Unit::Bytes, size.bytes, self.bytes),
             ],
             None => [
-                usage("total_map_keys", Unit::Keys, size.keys, self.total_keys),
-                usage("total_map_bytes", Unit::Bytes, size.bytes, self.total_bytes),
+                of_all("total_map_keys", Unit::Keys, size.keys, self.total_keys, budget_keys),
+                of_all(
+                    "total_map_bytes",
+                    Unit::Bytes,
+                    size.bytes,
+                    self.total_bytes,
+                    self.budget_bytes,
+                ),
             ],
         }
     }
@@ -91,7 +105,7 @@ impl MapLimits {
 pub struct MapUsage {
     /// `None` for a limit of all maps.
     topic: Option<TopicName>,
-    /// The limit's field in the node's `Limits`.
+    /// The field of the node's `Limits` that has set the limit.
     pub(super) setting: &'static str,
     unit: Unit,
     used: usize,
