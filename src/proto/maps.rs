@@ -12,8 +12,9 @@
 //! # Invariants
 //!
 //! 1. `sizes` has exactly the maps with entries, and `total` is their sum.
-//! 2. `forgotten` is at least the number of each tombstone that this node has dropped, or has skipped by a snapshot.
+//! 2. `forgotten` is, for each map, at least the number of each tombstone that this node has dropped, or has skipped by a snapshot.
 
+mod forgotten;
 mod limits;
 
 use std::{
@@ -28,12 +29,10 @@ use bytes::Bytes;
 use super::{
     Record, SharedMap, Time,
     tools::shared_map::Frozen,
-    wire::{
-        Marker,
-        maps::{Checksum, EntryName, WriteNumber},
-    },
+    wire::maps::{Checksum, EntryName, WriteNumber},
 };
 use crate::id::{MessageId, NodeId, SortKey, TopicName};
+use forgotten::Forgotten;
 
 pub use limits::{MapLimits, MapUsage};
 
@@ -52,7 +51,7 @@ pub struct Maps {
     total: MapSize,
     /// The latest removals, the oldest first.
     removals: VecDeque<(Instant, Arc<str>, MessageId)>,
-    forgotten: WriteNumber,
+    pub(super) forgotten: Forgotten,
     repairs: VecDeque<(Repair, Write)>,
     pub(super) limits: MapLimits,
 }
@@ -98,7 +97,7 @@ impl Maps {
 
     /// Plans to ask the peers about a write, if a forgotten tombstone may have defeated it.
     pub(super) fn check_if_late(&mut self, write: Write) {
-        if write.number < self.forgotten {
+        if write.number < self.forgotten.of(write.name.topic()) {
             self.repairs.push_back((Repair::Check, write));
         }
     }
@@ -136,9 +135,9 @@ impl Maps {
         }
     }
 
-    /// Merges the number of a snapshot's [`marker`](Self::marker).
-    pub(super) fn merge_forgotten(&mut self, forgotten: WriteNumber) {
-        self.forgotten = self.forgotten.max(forgotten);
+    /// Puts the removals in the order of their age again, after a snapshot has brought some in the order of their keys.
+    pub(super) fn sort_removals(&mut self) {
+        self.removals.make_contiguous().sort_by_key(|(since, ..)| *since);
     }
 
     /// Returns the value of a key, as JSON.
@@ -186,7 +185,7 @@ impl Maps {
         })
     }
 
-    /// Returns the time for a new write of `node`, which is later than that of each known write of the key. Other keys
+    /// Returns the time for a new write of `node`, which is later than that of each known write of the key. Other maps
     /// do not count, so that one wrong clock does not set all maps ahead.
     pub(super) fn next_time(
         &self,
@@ -196,8 +195,9 @@ impl Maps {
         now: Instant,
     ) -> Time {
         let kept = self.record(name).map(|record| (WriteNumber(record.number), record.since));
+        let forgotten = self.forgotten.of(name.topic());
         let (latest, at) =
-            kept.filter(|(number, _)| *number > self.forgotten).unwrap_or((self.forgotten, now));
+            kept.filter(|(number, _)| *number > forgotten).unwrap_or((forgotten, now));
         latest.time(node).next(now.saturating_duration_since(at), today, node)
     }
 
@@ -216,11 +216,6 @@ impl Maps {
         self.records.freeze()
     }
 
-    /// Returns the snapshot's marker for `forgotten`, if any tombstone is.
-    pub(super) fn marker(&self) -> Option<Marker> {
-        (self.forgotten > WriteNumber::default()).then_some(Marker::ForgottenWrites(self.forgotten))
-    }
-
     fn record(&self, name: &EntryName) -> Option<&Record> {
         self.records.get(name.text())
     }
@@ -235,7 +230,8 @@ impl Maps {
         if let Some((_, name, by)) = self.removals.pop_front()
             && let Some(record) = self.records.get(&name).filter(|record| record.by == by)
         {
-            self.forgotten = self.forgotten.max(WriteNumber(record.number));
+            let topic = EntryName::parse(&name).map(|name| name.topic().clone());
+            self.forgotten.raise(topic.as_ref(), WriteNumber(record.number));
             self.records.remove(&name);
         }
     }
@@ -426,6 +422,24 @@ mod tests {
         let next = |topic| maps.next_time(&name(topic, "k"), today, node(2), now).since_1970();
         assert!(next("/a") > 2 * today);
         assert_eq!(next("/b"), today);
+    }
+
+    #[test]
+    fn a_forgotten_removal_of_a_clock_that_was_ahead_moves_only_its_map() {
+        let (now, today) = (start(), Duration::from_secs(1_800_000_000));
+        let at = |clock| WriteNumber::at(Time::NONE.next(Duration::ZERO, clock, node(1))).0;
+        for (tombstones, age) in [(0, Duration::ZERO), (1, TOMBSTONE_FOR)] {
+            let limits = MapLimits { tombstones, ..MapLimits::default() };
+            let mut maps = Maps { limits, ..Maps::default() };
+            maps.try_merge(&name("/a", "k"), record(at(2 * today), None, now));
+            maps.sweep(1, now + age);
+            assert_eq!(maps.len(), 0);
+            let next = |topic| maps.next_time(&name(topic, "k"), today, node(2), now).since_1970();
+            assert!(next("/a") > 2 * today);
+            assert_eq!(next("/b"), today);
+            maps.try_merge(&name("/b", "k"), record(at(today), Some("1"), now));
+            assert!(maps.poll_repair().is_none(), "the write is not late");
+        }
     }
 
     #[test]

@@ -1,14 +1,15 @@
 //! Writes to [maps](crate::proto::Maps), and repairs them on peers and in clients.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::{Core, Refused};
 use crate::{
     id::{MessageId, SessionId, SortKey, TopicName},
+    message::Message,
     proto::{
-        Act, MapUsage, Op, Recipients,
+        Act, MapUsage, Op, Recipients, Time,
         maps::{Repair, Write},
         wire::{
             MAX_MESSAGE_BYTES,
@@ -79,8 +80,7 @@ impl Core {
         let notice = format!(r#"{{"version":{}}}"#, self.replica.maps().size_of(topic).checksum.0);
         for followers in self.map_followers(topic).chunks(Recipients::MAX_NAMED) {
             let to = Recipients::only(followers.iter().copied());
-            // This fails only if the clients are about to leave the node or the topic.
-            let _ = self.publish(topic, to, notice.as_str().into(), now);
+            self.publish_notice(topic, to, notice.as_str().into(), now);
         }
     }
 
@@ -107,7 +107,26 @@ impl Core {
         let number = number.repeated_removal();
         self.commit(Op::MapWritten { name: name.clone(), number, value: None }, now);
         let event = name.event(None, SortKey::new(number.0, self.id));
-        // If this fails, the next checksum corrects the clients.
-        let _ = self.publish(name.topic(), Recipients::Everyone, event.into(), now);
+        self.publish_notice(name.topic(), Recipients::Everyone, event.into(), now);
+    }
+
+    /// Publishes a checksum or a repair. If the topic takes no message now, a later checksum corrects the clients.
+    ///
+    /// The next write follows this message's time. So that time ignores this node's clock, which would otherwise set a
+    /// map ahead to which the node has never written.
+    fn publish_notice(&mut self, topic: &TopicName, to: Recipients, notice: Message, now: Instant) {
+        if self.check(Act::Record).and_then(|()| self.make_room_for(topic, now)).is_err() {
+            return;
+        }
+        let topics = self.replica.topics();
+        let time = match topics.by_name(topic) {
+            Some(open) => open.log.next_time(Duration::ZERO, self.id, now),
+            None => {
+                let last = topics.gone(topic).map_or(Time::NONE, |gone| gone.last.time());
+                last.next(Duration::ZERO, Duration::ZERO, self.id)
+            }
+        };
+        let message = time.stamp(notice);
+        self.commit(Op::Published { topic: topic.clone(), to, message, cause: None }, now);
     }
 }

@@ -208,7 +208,9 @@ impl Replica {
                 }
                 self.records.forgotten_decisions.merge(&forgotten);
             }
-            Marker::ForgottenWrites(forgotten) => self.maps.merge_forgotten(forgotten),
+            Marker::ForgottenWrites(topic, number) => {
+                self.maps.forgotten.raise(topic.as_ref(), number)
+            }
             Marker::Origins(_) => restoring.has_all_records = true,
             Marker::Unknown => {}
         }

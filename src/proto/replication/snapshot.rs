@@ -258,7 +258,7 @@ fn trailing_parts(replica: &Replica, now: Option<Instant>) -> Vec<SnapshotPart> 
         key: key.clone(),
         record: AgedRecord::of(record.clone(), now),
     });
-    let markers = replica.records().marker().into_iter().chain(replica.maps().marker());
+    let markers = replica.records().marker().into_iter().chain(replica.maps().forgotten.markers());
     let markers = markers
         .chain(replica.suspended_markers())
         .chain([Marker::Origins(replica.encode_origins())]);

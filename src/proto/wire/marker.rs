@@ -4,7 +4,7 @@ use bytes::{Buf, Bytes};
 
 use super::maps::WriteNumber;
 use crate::{
-    id::NodeId,
+    id::{NodeId, TopicName},
     proto::{Doubt, Position},
 };
 
@@ -13,6 +13,7 @@ const FORGOTTEN_DECISIONS: u64 = 1;
 const DOUBT: u64 = 2;
 const EARLY_OPERATION: u64 = 3;
 const FORGOTTEN_WRITES: u64 = 4;
+const FORGOTTEN_WRITES_OF_MAP: u64 = 5;
 
 /// What a snapshot says about its sender's replica as a whole.
 #[derive(Clone, Debug)]
@@ -24,8 +25,9 @@ pub enum Marker {
     EarlyOperation(Bytes),
     /// Covers the decisions, such as dismissals, whose records the sender has forgotten.
     ForgottenDecisions(Position),
-    /// The highest number of a map's tombstone that the sender has forgotten.
-    ForgottenWrites(WriteNumber),
+    /// The highest number of a tombstone that the sender has forgotten in the map of a topic. With `None`, it counts
+    /// for all maps.
+    ForgottenWrites(Option<TopicName>, WriteNumber),
     /// The lists of active and retired origins, encoded. It follows all records, and shows that they are complete.
     Origins(Bytes),
     /// A marker of a later version, to be skipped.
@@ -45,9 +47,13 @@ impl Marker {
                 rmp_serde::from_slice(&value).ok().map(|(node, doubt)| Self::Doubt(node, doubt))
             }
             EARLY_OPERATION => Some(Self::EarlyOperation(value)),
-            FORGOTTEN_WRITES => {
-                value.try_get_u64().ok().map(WriteNumber).map(Self::ForgottenWrites)
-            }
+            FORGOTTEN_WRITES => value
+                .try_get_u64()
+                .ok()
+                .map(|number| Self::ForgottenWrites(None, WriteNumber(number))),
+            FORGOTTEN_WRITES_OF_MAP => rmp_serde::from_slice(&value)
+                .ok()
+                .map(|(topic, number)| Self::ForgottenWrites(Some(topic), WriteNumber(number))),
             _ => None,
         };
         known.unwrap_or(Self::Unknown)
@@ -63,7 +69,12 @@ impl Marker {
             }
             Self::EarlyOperation(frame) => (EARLY_OPERATION, frame.clone()),
             Self::ForgottenDecisions(position) => (FORGOTTEN_DECISIONS, position.token().into()),
-            Self::ForgottenWrites(WriteNumber(number)) => {
+            Self::ForgottenWrites(Some(topic), WriteNumber(number)) => {
+                let value =
+                    rmp_serde::to_vec(&(topic, number)).expect("writing to memory does not fail");
+                (FORGOTTEN_WRITES_OF_MAP, value.into())
+            }
+            Self::ForgottenWrites(None, WriteNumber(number)) => {
                 (FORGOTTEN_WRITES, Bytes::copy_from_slice(&number.to_be_bytes()))
             }
             Self::Origins(lists) => (ORIGINS, lists.clone()),
@@ -77,7 +88,8 @@ impl Marker {
             Self::Doubt(_, doubt) => doubt.cost(),
             Self::EarlyOperation(bytes) | Self::Origins(bytes) => bytes.len(),
             Self::ForgottenDecisions(position) => position.cost(),
-            Self::ForgottenWrites(_) | Self::Unknown => 0,
+            Self::ForgottenWrites(Some(topic), _) => topic.len(),
+            Self::ForgottenWrites(None, _) | Self::Unknown => 0,
         }
     }
 }
@@ -95,7 +107,8 @@ mod tests {
             Marker::ForgottenDecisions(position.clone()),
             Marker::Doubt(node(2), Doubt::new(position)),
             Marker::EarlyOperation("frame".into()),
-            Marker::ForgottenWrites(WriteNumber(7)),
+            Marker::ForgottenWrites(None, WriteNumber(7)),
+            Marker::ForgottenWrites(TopicName::parse("/a").ok(), WriteNumber(7)),
         ];
         for (released, marker) in (0..).zip(markers) {
             let (number, value) = marker.encode();
