@@ -32,6 +32,7 @@ mod answers;
 mod apply;
 mod change;
 mod closes;
+mod ends;
 mod maps;
 mod origins;
 pub(super) mod people;

@@ -154,10 +154,15 @@ impl Core {
         restoration: Restoration,
         now: Instant,
     ) {
-        let Restoration { buffered_ops, .. } = restoration;
+        let Restoration { restoring, buffered_ops, .. } = restoration;
         self.set_now(now);
         self.flight_recorder.handle_missed();
         self.disk.request_checkpoint();
+        if restoring.is_reunion() {
+            // Positions may no longer name the retired origins that peers lack. The tail skips this operation, so each
+            // peer needs a snapshot, which has them.
+            self.commit(Op::Retired { ends: Position::new() }, now);
+        }
         self.peers.tails.skip(applied_before, self.replica.applied());
         let referenced_nodes =
             self.peers.iter().flat_map(|(_, peer)| peer.have.iter()).map(|(origin, _)| origin);

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::Core;
 use crate::{
-    id::{NodeId, Seq},
+    id::NodeId,
     proto::{Op, Position, Presence, Threshold, TopicKey, tools::preload},
 };
 
@@ -105,8 +105,7 @@ impl Core {
         if self.replica.has_retired() && self.restoring.is_none() {
             for (origin, next) in have.iter() {
                 // Without the end of its journal, old operations would count as new.
-                let known = self.replica.known().get(origin);
-                if next > known && known > Seq::FIRST && self.replica.is_recently_retired(origin) {
+                if self.replica.end_of_retired(origin).is_some_and(|end| next > end) {
                     self.reinstate_origin(origin);
                 }
             }

@@ -35,10 +35,6 @@ impl Horizons {
         self.others.renew(applied, own);
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.histories.is_empty() && self.others.is_empty()
-    }
-
     /// Appends both to `bytes`.
     pub(crate) fn encode(&self, bytes: &mut Vec<u8>) {
         for horizon in [&self.histories, &self.others] {

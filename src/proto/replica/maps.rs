@@ -131,7 +131,7 @@ impl Replica {
                 return;
             }
             if let Some(check) =
-                self.map_checks.pop_front().filter(|check| self.known.covers(check.write.by))
+                self.map_checks.pop_front().filter(|check| self.has_had(check.write.by))
             {
                 self.maps.handle_kept_elsewhere(check.write);
             }

@@ -4,8 +4,7 @@
 //! [the past](crate::proto::log::topic_log) of their topics. Snapshots carry all this, so a restart does not make a
 //! retired origin new again.
 //!
-//! A dead node of which no operation was applied is forgotten without a trace, as if it had never been heard of. So
-//! a retired origin that `known` does not name has a journal whose end is no longer remembered, and never an empty one.
+//! A dead node of which no operation was applied is forgotten without a trace, as if it had never been heard of.
 //!
 //! `applied` covers the operations that this node has applied, without retired origins. `known` also names recently
 //! retired ones. `elsewhere` has the origins that peers have retired, and this node has not yet.
@@ -17,7 +16,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Change, Replica};
+use super::{
+    Change, Replica,
+    ends::{End, Ends},
+};
 use crate::{
     id::{MessageId, NodeId, Seq, TopicName},
     proto::{Position, Threshold, TopicKey, TopicState, log::topics::Retired, position::PAST},
@@ -26,7 +28,7 @@ use crate::{
 /// How many retired origins are remembered. Operations of an older one would count as new.
 const MAX_RETIRED: usize = 4_096;
 
-/// Of how many retired origins the end of the journal is remembered, in case they are alive after all.
+/// How many retired origins the position `known` names, from which peers learn that they lack some operations.
 const MAX_KNOWN_RETIRED: usize = 64;
 
 /// What a replica knows about its origins, besides their positions.
@@ -37,9 +39,9 @@ pub(in crate::proto) struct Origins {
     alive: BTreeSet<NodeId>,
     /// The origins that are not retired. The one whose operation was applied last comes last.
     active: Vec<NodeId>,
-    /// The retired origins in the order of their retirement, and the same as a set.
+    /// The retired origins in the order of their retirement, and the same with the ends of their journals.
     order: VecDeque<NodeId>,
-    retired: BTreeSet<NodeId>,
+    retired: Ends,
     /// The origins that only other nodes have retired so far, and where their journals end.
     elsewhere: Position,
 }
@@ -50,7 +52,9 @@ pub(super) struct Retirements {
     /// The origins that are retired here because the sender has retired them.
     pub(super) done: BTreeSet<NodeId>,
     /// All origins that the sender has retired.
-    pub(super) by_sender: BTreeSet<NodeId>,
+    pub(super) by_sender: Ends,
+    /// True if each side has retired operations that the other lacks, as after a long partition.
+    pub(super) is_reunion: bool,
     /// The origins that the sender is yet to retire because another node has, and where their journals end.
     pub(super) pending: Position,
 }
@@ -63,7 +67,7 @@ impl Origins {
             alive: BTreeSet::from([own]),
             active: Vec::new(),
             order: VecDeque::new(),
-            retired: BTreeSet::new(),
+            retired: Ends::default(),
             elsewhere: Position::new(),
         }
     }
@@ -77,7 +81,7 @@ impl Origins {
     }
 
     pub(in crate::proto) fn is_retired(&self, origin: NodeId) -> bool {
-        self.retired.contains(&origin)
+        self.retired.get(origin).is_some()
     }
 }
 
@@ -177,25 +181,34 @@ impl Replica {
     /// Reinstates a retired origin that has turned out to be alive, or to have done more. Its journal continues
     /// where it was at its retirement. Returns whether the origin was retired.
     pub fn recall(&mut self, origin: NodeId) -> bool {
-        let was_retired = self.origins.retired.remove(&origin);
-        if was_retired {
-            self.origins.order.retain(|&retired| retired != origin);
-            self.note_active(origin);
-            let next = self.known.get(origin);
-            self.applied.advance(origin, next);
-            self.topics.recall(origin, next);
-        }
-        was_retired
+        let Some(end) = self.origins.retired.remove(origin) else { return false };
+        let next = end.exact().unwrap_or(self.known.get(origin));
+        self.origins.order.retain(|&retired| retired != origin);
+        self.known.advance(origin, next);
+        self.applied.advance(origin, next);
+        self.note_active(origin);
+        self.topics.recall(origin, next);
+        true
     }
 
     /// Returns whether any origins are retired. Other nodes may still refer to their decisions.
     pub fn has_retired(&self) -> bool {
-        !self.origins.retired.is_empty()
+        !self.origins.order.is_empty()
     }
 
     /// Returns whether an origin is dead and forgotten.
     pub fn is_retired(&self, origin: NodeId) -> bool {
         self.origins.is_retired(origin)
+    }
+
+    /// Returns where the journal of a retired origin would continue, if that is known.
+    pub(in crate::proto) fn end_of_retired(&self, origin: NodeId) -> Option<Seq> {
+        self.origins.retired.get(origin)?.exact()
+    }
+
+    /// Returns whether this node is sure to have had an operation, whose origin it may have retired long ago.
+    pub(super) fn has_had(&self, id: MessageId) -> bool {
+        self.known.covers(id) || self.origins.retired.cover(id)
     }
 
     /// Returns the place of an origin in the order of retirement, if it is retired.
@@ -258,45 +271,57 @@ impl Replica {
         self.origins.active.iter().copied().filter(|&origin| !self.is_alive(origin)).collect()
     }
 
-    /// Encodes three values for a snapshot: the lists of retired and active nodes, the horizons (summaries of forgotten
-    /// topics), and the nodes that only peers have retired so far. Trailing values that are empty are left out.
+    /// Encodes four values for a snapshot: the lists of retired and active nodes, the horizons (summaries of forgotten
+    /// topics), the nodes that only peers have retired so far, and the ends of the retired journals.
     pub(in crate::proto) fn encode_origins(&self) -> Bytes {
-        let origins = (&self.origins.order, &self.origins.active);
-        let mut bytes = rmp_serde::to_vec(&origins).expect("writing to memory does not fail");
-        let has_pending = self.origins.elsewhere != Position::new();
-        if has_pending || !self.topics.horizons().is_empty() {
-            self.topics.horizons().encode(&mut bytes);
-        }
-        if has_pending {
-            rmp_serde::encode::write(&mut bytes, &self.origins.elsewhere)
-                .expect("writing to memory does not fail");
-        }
+        let Origins { active, order, retired, elsewhere, .. } = &self.origins;
+        let ends: Vec<_> = order.iter().filter_map(|&origin| retired.get(origin)).collect();
+        let mut bytes =
+            rmp_serde::to_vec(&(order, active)).expect("writing to memory does not fail");
+        self.topics.horizons().encode(&mut bytes);
+        rmp_serde::encode::write(&mut bytes, elsewhere)
+            .and_then(|()| rmp_serde::encode::write(&mut bytes, &ends))
+            .expect("writing to memory does not fail");
         bytes.into()
     }
 
     /// Merges a snapshot's `encoded` lists of retired and active nodes, and its summaries of forgotten topics. `news`
-    /// covers the operations that the snapshot brings.
+    /// covers the operations that the snapshot brings, and `view` is its sender's known position.
     ///
     /// A dead node that the sender has retired is retired here too, and removed from `news`, unless this node has
     /// operations or sessions of it. If it has operations, it only records that a peer has retired that node. Returns
     /// the nodes that were retired now, and those that the sender has yet to retire.
-    pub(super) fn merge_origins(&mut self, mut encoded: &[u8], news: &mut Position) -> Retirements {
+    pub(super) fn merge_origins(
+        &mut self,
+        mut encoded: &[u8],
+        view: &Position,
+        news: &mut Position,
+    ) -> Retirements {
         let (retired, active): (Vec<NodeId>, Vec<NodeId>) =
             rmp_serde::from_read(&mut encoded).unwrap_or_default();
         self.topics.horizons_mut().merge(&mut encoded);
-        let pending = rmp_serde::from_read(encoded).unwrap_or_default();
-        let by_sender = retired.iter().copied().collect();
+        let pending = rmp_serde::from_read(&mut encoded).unwrap_or_default();
+        // Stores up to 0.2.2 have only the ends that their position names.
+        let ends: Vec<End> = rmp_serde::from_read(encoded)
+            .unwrap_or_else(|_| retired.iter().map(|&origin| End::at(view.get(origin))).collect());
+        let by_sender: Ends = retired.iter().copied().zip(ends).collect();
+        let sender_end =
+            |origin| by_sender.get(origin).and_then(End::exact).unwrap_or(view.get(origin));
+        let has_more = self
+            .known
+            .iter()
+            .any(|(origin, next)| self.is_retired(origin) && next > sender_end(origin));
         let mut new = BTreeSet::new();
         // The oldest may be missing here because they were evicted, and must not push out the latest.
-        let max_adopted =
-            if self.origins.order.len() < MAX_RETIRED / 2 { MAX_RETIRED } else { MAX_RETIRED / 2 };
+        let max_adopted = MAX_RETIRED - self.origins.order.len().min(MAX_RETIRED / 2);
         for origin in retired.into_iter().rev().take(max_adopted).rev() {
             let is_new = self.applied.get(origin) == Seq::FIRST && !self.is_retired(origin);
             if is_new && !self.is_alive(origin) && !self.owners.contains_key(&origin) {
                 news.forget(origin);
                 self.note_retired(origin);
                 new.insert(origin);
-            } else if self.applied.get(origin) > Seq::FIRST {
+            } else if self.applied.get(origin) > Seq::FIRST && !self.is_alive(origin) {
+                news.advance(origin, sender_end(origin));
                 let end = Some(news.get(origin)).filter(|&end| end > Seq::FIRST);
                 let end = end.unwrap_or_else(|| self.applied.get(origin));
                 self.note_retired_elsewhere(&Position::from_iter([(origin, end)]));
@@ -309,7 +334,16 @@ impl Replica {
                 self.note_active(origin);
             }
         }
-        Retirements { done: new, by_sender, pending }
+        Retirements { is_reunion: has_more && !new.is_empty(), done: new, by_sender, pending }
+    }
+
+    /// Takes over the ends of the retired journals from a snapshot whose parts are all merged.
+    pub(super) fn merge_ends(&mut self, by_sender: &Ends) {
+        self.origins.retired.merge(by_sender);
+        for &origin in self.origins.order.iter().rev().take(MAX_KNOWN_RETIRED) {
+            self.known.advance(origin, self.end_of_retired(origin).unwrap_or(Seq::FIRST));
+        }
+        self.limit_known_origins();
     }
 
     /// Moves an origin from the active to the retired ones, and forgets the oldest retired ones at the limits.
@@ -319,7 +353,7 @@ impl Replica {
         self.applied.forget(origin);
         let Origins { active, order, retired, .. } = &mut self.origins;
         active.retain(|&active| active != origin);
-        if origin != PAST && retired.insert(origin) {
+        if origin != PAST && retired.try_insert(origin, self.known.get(origin)) {
             order.push_back(origin);
         }
         if let Some(&old) = order.iter().nth_back(MAX_KNOWN_RETIRED) {
@@ -329,30 +363,18 @@ impl Replica {
         if order.len() > MAX_RETIRED
             && let Some(first) = order.pop_front()
         {
-            retired.remove(&first);
+            retired.remove(first);
         }
     }
 
     /// Removes retired nodes from the position `known`, oldest first, until it names fewer than `MAX_OTHERS` nodes.
     /// Peers refuse a position that names too many.
-    pub(super) fn limit_known_origins(&mut self) {
+    fn limit_known_origins(&mut self) {
         let mut recent = self.origins.order.iter().rev().take(MAX_KNOWN_RETIRED).rev();
         while self.known.iter().count() >= Position::MAX_OTHERS
             && let Some(&origin) = recent.next()
         {
             self.known.forget(origin);
         }
-    }
-
-    /// Returns whether the end of a retired origin's journal is remembered.
-    pub(in crate::proto) fn is_recently_retired(&self, origin: NodeId) -> bool {
-        self.is_retired(origin)
-            && self
-                .origins
-                .order
-                .iter()
-                .rev()
-                .take(MAX_KNOWN_RETIRED)
-                .any(|&retired| retired == origin)
     }
 }

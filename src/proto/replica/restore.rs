@@ -1,8 +1,8 @@
 //! Merges a snapshot into the replica, some parts at a time.
 //!
-//! Until all parts are merged, `applied` and `known` stay unchanged, so that this node never reports having what it
-//! lacks. In the meantime, no operation of another node may be applied, and no origin may be forgotten: only `applied`
-//! distinguishes a message of the snapshot from one that was here before.
+//! Until all parts are merged, `applied`, `known` and the ends of retired journals do not advance, so that this node
+//! never reports having what it lacks. In the meantime, no operation of another node may be applied, and no origin may
+//! be forgotten: only `applied` distinguishes a message of the snapshot from one that was here before.
 //!
 //! A snapshot's `view` is the position that covers all operations which its sender knew. `news` is that position
 //! without the nodes that are retired here.
@@ -16,7 +16,7 @@ use std::{
 
 use super::{Change, Replica, maps::MapMerge, origins::Retirements};
 use crate::{
-    id::{MessageId, NodeId, Seq, SessionId, TopicName},
+    id::{MessageId, NodeId, SessionId, TopicName},
     proto::{
         Entry, InboxMemory, OpenPush, Position, Record, RecordKey, SessionState, Time,
         log::published_keys::KEPT_FOR,
@@ -78,7 +78,7 @@ impl Replica {
             SnapshotPart::Marker(Marker::Origins(lists)) => Some(&lists[..]),
             _ => None,
         });
-        let retired = self.merge_origins(origins.unwrap_or_default(), &mut news);
+        let retired = self.merge_origins(origins.unwrap_or_default(), &view, &mut news);
         self.untaken_snapshot_view.merge(&news);
         self.merged_snapshot_views.meet(&self.applied); // This drops retired origins.
         self.merged_snapshot_views.merge(&news);
@@ -220,7 +220,8 @@ impl Replica {
     /// that operation, its effect is queued in `restoring.missed`.
     fn merge_record(&mut self, restoring: &mut SnapshotMerge, key: RecordKey, record: Record) {
         restoring.records.insert(key.clone());
-        if !self.knew_before(restoring, record.by) {
+        restoring.retired.by_sender.note_record(record.by);
+        if !self.has_had(record.by) {
             restoring.missed.extend(decision_of(&key, record.by.origin));
         } else if self.records.record(&key).is_none() {
             return; // It was removed since, and its tombstone is gone.
@@ -234,7 +235,8 @@ impl Replica {
         name: &EntryName,
         record: Record,
     ) {
-        let is_known = self.knew_before(restoring, record.by);
+        restoring.retired.by_sender.note_record(record.by);
+        let is_known = self.has_had(record.by);
         let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
         restoring.maps.merge(&mut self.maps, (name, record), is_known, sender_knew);
     }
@@ -244,13 +246,6 @@ impl Replica {
         let sender_knew = |by| restoring.retired.sender_knew(&restoring.view, by);
         !restoring.has_all_records
             || restoring.maps.try_finish(&mut self.maps, sender_knew, at_most)
-    }
-
-    /// Returns whether this node knew an operation before it began to merge a snapshot.
-    fn knew_before(&self, restoring: &SnapshotMerge, id: MessageId) -> bool {
-        let was_retired =
-            self.is_retired(id.origin) && !restoring.retired.done.contains(&id.origin);
-        knew(&self.known, was_retired, id)
     }
 
     /// Returns whether a message of a snapshot is new here: this node has not applied it, and does not keep it as a
@@ -286,16 +281,10 @@ impl Replica {
             let gone = self.records.drop_absent(&restoring.records, sender_knew);
             self.changes.extend(gone.into_iter().map(Change::RecordSet));
         }
+        self.maps.sort_removals();
         self.applied.merge(&restoring.news);
-        for (origin, next) in restoring.view.iter() {
-            // Of an origin that was retired here before, nothing was merged.
-            let is_new =
-                restoring.retired.done.contains(&origin) && self.is_recently_retired(origin);
-            if is_new || restoring.news.get(origin) >= next {
-                self.known.advance(origin, next);
-            }
-        }
-        self.limit_known_origins();
+        self.known.merge(&restoring.news);
+        self.merge_ends(&restoring.retired.by_sender);
         self.note_retired_elsewhere(&restoring.retired.pending);
         self.changes.extend(std::mem::take(&mut restoring.missed));
         self.check();
@@ -429,12 +418,6 @@ impl Replica {
     }
 }
 
-/// Returns whether a node at `position` knew an operation, whose origin it may have retired. A position names only the
-/// latest retired origins. The journals of earlier ones count as known, or an old store would revive removed records.
-fn knew(position: &Position, is_origin_retired: bool, id: MessageId) -> bool {
-    position.covers(id) || is_origin_retired && position.get(id.origin) == Seq::FIRST
-}
-
 /// Returns the effect of the decision that a record stands for, if it stands for one. The node `by` has made it.
 fn decision_of(key: &RecordKey, by: NodeId) -> Option<Change> {
     match key {
@@ -454,11 +437,16 @@ fn decision_of(key: &RecordKey, by: NodeId) -> Option<Change> {
 impl Retirements {
     /// Returns whether the snapshot's sender, which was at the position `view`, knew an operation.
     fn sender_knew(&self, view: &Position, id: MessageId) -> bool {
-        knew(view, self.by_sender.contains(&id.origin), id)
+        view.covers(id) || self.by_sender.cover(id)
     }
 }
 
 impl SnapshotMerge {
+    /// Returns whether this node and the sender have each retired operations that the other lacked.
+    pub(in crate::proto) fn is_reunion(&self) -> bool {
+        self.retired.is_reunion
+    }
+
     /// Returns whether the next part belongs to the same session as the last one.
     fn is_within_session(&mut self) -> bool {
         let next = self.parts.peek();

@@ -6,8 +6,18 @@ use exosphere::{id::TopicName, proto::Core};
 
 use crate::world::{TOPICS, World, Write};
 
-/// Returns the first rule that is broken, and how.
-pub(crate) fn check(world: &World) -> Result<(), String> {
+/// A fault that excuses the value of one key.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Excuse {
+    /// The key was removed, tombstones are few, and no disk has had the value together with what replaced it.
+    ForgottenRemoval,
+    /// The last write has lost to one that it had not seen, after a wrong clock had written to that map.
+    WrongClock,
+}
+
+/// Returns an excuse for each key that needs one, or else the first rule that is broken, and how.
+pub(crate) fn check(world: &World) -> Result<Vec<Excuse>, String> {
+    let mut excuses = Vec::new();
     for topic in TOPICS {
         let entries = agreed_entries(world, topic)?;
         let keys: BTreeSet<_> = world.writes.iter().map(|write| &write.key).collect();
@@ -15,10 +25,10 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
             let writes = world.writes.iter().enumerate();
             let writes = writes.filter(|(_, write)| write.topic == topic && write.key == *key);
             let checked = check_key(world, &writes.collect(), entries.get(key).copied());
-            checked.map_err(|broken| format!("{broken}, of {key:?} in {topic}"))?;
+            excuses.extend(checked.map_err(|broken| format!("{broken}, of {key:?} in {topic}"))?);
         }
     }
-    Ok(())
+    Ok(excuses)
 }
 
 /// Returns the place of the write that each key has on all nodes.
@@ -50,38 +60,43 @@ fn check_key(
     world: &World,
     writes: &BTreeMap<usize, &Write>,
     kept: Option<usize>,
-) -> Result<(), String> {
+) -> Result<Option<Excuse>, String> {
     let stored = || writes.iter().filter(|(_, write)| write.is_stored);
     // Once its tombstone is gone, a removal is known only to the nodes that have had the value too.
-    let replacement = |place: usize| {
-        let is_remembered =
-            |later: &Write| !world.plan.has_few_tombstones || later.stored_with.contains(&place);
-        stored().find(|(_, later)| later.seen.contains(&place) && is_remembered(later))
+    let is_forgotten = |place: usize, later: usize| {
+        world.plan.has_few_tombstones
+            && !writes[&later].stored_with.contains(&place)
+            && may_be_removed(writes, later)
     };
-    if let Some(place) = kept
-        && let Some((later, _)) = replacement(place)
-    {
-        return Err(format!("revived: {place} has survived {later}"));
-    }
-    // A stored write may have lost to a concurrent one, which another has replaced since.
-    let may_beat = |place: usize, write: &Write| {
-        writes.iter().any(|(other, rival)| {
-            rival.is_removal && *other != place && !write.seen.contains(other)
-        })
-    };
-    if kept.is_none()
-        && let Some((place, _)) =
-            stored().find(|(place, write)| !write.is_removal && !may_beat(**place, write))
-    {
+    let mut excuse = None;
+    if let Some(place) = kept {
+        for (&later, _) in stored().filter(|(_, later)| later.seen.contains(&place)) {
+            if !is_forgotten(place, later) {
+                return Err(format!("revived: {place} has survived {later}"));
+            }
+            excuse = Some(Excuse::ForgottenRemoval);
+        }
+    } else if let Some((place, _)) = stored().find(|(place, _)| !may_be_removed(writes, **place)) {
         return Err(format!("vanished: {place}"));
     }
-    if let Some((&last, write)) = writes.last_key_value()
-        && write.is_stored
-        && !world.plan.has_wrong_clocks
-        && !(write.is_removal && world.plan.has_few_tombstones)
-        && kept != (!write.is_removal).then_some(last)
-    {
-        return Err(format!("latest: {kept:?} has beaten {last}"));
+    let Some((&last, write)) = writes.last_key_value() else { return Ok(None) };
+    if excuse.is_some() || !write.is_stored || kept == (!write.is_removal).then_some(last) {
+        return Ok(excuse);
     }
-    Ok(())
+    let is_after_wrong_clock = || {
+        let until_last = &world.writes[..=last];
+        until_last.iter().any(|other| other.topic == write.topic && other.has_wrong_clock)
+    };
+    if write.is_removal && kept.is_some_and(|place| is_forgotten(place, last)) {
+        Ok(Some(Excuse::ForgottenRemoval))
+    } else if is_after_wrong_clock() {
+        Ok(Some(Excuse::WrongClock)) // The rules above have shown that it had not seen the winner.
+    } else {
+        Err(format!("latest: {kept:?} has beaten {last}"))
+    }
+}
+
+/// Returns whether a write is a removal, or may have lost to one that it had not seen.
+fn may_be_removed(writes: &BTreeMap<usize, &Write>, place: usize) -> bool {
+    writes.iter().any(|(other, rival)| rival.is_removal && !writes[&place].seen.contains(other))
 }

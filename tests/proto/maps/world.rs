@@ -17,6 +17,7 @@ use crate::{
     seeds,
 };
 
+/// A node whose clock is wrong writes only to the first of these.
 pub(crate) const TOPICS: [&str; 2] = ["/a", "/a/b"];
 const KEYS: usize = 5;
 const STEP: Duration = Duration::from_millis(100);
@@ -28,11 +29,13 @@ const TODAY: Duration = Duration::from_secs(1_800_000_000);
 pub(crate) struct Plan {
     machines: usize,
     steps: usize,
-    pub(crate) has_wrong_clocks: bool,
+    has_wrong_clocks: bool,
     pub(crate) has_few_tombstones: bool,
     has_short_journals: bool,
     /// True if one machine is off while the others restart a hundred times.
     has_forgotten_disk: bool,
+    /// How often each side of a long partition restarts a node.
+    restarts_apart: Option<[usize; 2]>,
 }
 
 impl Plan {
@@ -45,6 +48,11 @@ impl Plan {
             has_few_tombstones: dice.chance(600),
             has_short_journals: dice.chance(400),
             has_forgotten_disk: seed % 50 == 7,
+            restarts_apart: (seed % 50 == 8).then(|| {
+                let mut restarts = [60 + dice.below(80), [0, 2, 130][dice.below(3)]];
+                restarts.rotate_left(dice.below(2));
+                restarts
+            }),
         }
     }
 }
@@ -57,17 +65,21 @@ pub(crate) struct Write {
     pub(crate) key: String,
     pub(crate) is_removal: bool,
     pub(crate) at: Instant,
-    /// The earlier writes of the key that its node had applied, by their places.
+    pub(crate) has_wrong_clock: bool,
+    /// The earlier writes of the key, by their places.
+    earlier: Vec<usize>,
+    /// Those that its node had applied.
     pub(crate) seen: Vec<usize>,
     /// True once a disk has it.
     pub(crate) is_stored: bool,
-    /// Those of `seen` that a disk has had and replaced, by the time that it had this one.
+    /// Those that a disk has had and replaced, by the time that it had this one.
     pub(crate) stored_with: BTreeSet<usize>,
 }
 
 #[derive(Default)]
 struct Machine {
     node: Option<NodeId>,
+    has_wrong_clock: bool,
     store: Store,
     /// The most that its nodes have known, also of origins that positions have forgotten.
     known: Position,
@@ -113,15 +125,46 @@ impl World {
             self.settle();
             self.kill(0);
             for round in 0..100 {
-                let at = 1 + round % (self.plan.machines - 1);
-                self.kill(at);
-                self.start(at);
-                (0..40).for_each(|_| self.step());
-                self.work();
-                (0..20).for_each(|_| self.step());
+                self.restart(&[1 + round % (self.plan.machines - 1)]);
             }
         }
+        if let Some(restarts) = self.plan.restarts_apart {
+            self.settle();
+            self.restart_apart(restarts);
+        }
         self.settle();
+    }
+
+    /// Splits the machines in two. Both sides write, and restart some or all of their nodes in turn.
+    fn restart_apart(&mut self, restarts: [usize; 2]) {
+        let sides = [0..self.plan.machines / 2, self.plan.machines / 2..self.plan.machines];
+        let until = self.driver.now + Duration::from_hours(24);
+        for at in sides[0].clone() {
+            for other in sides[1].clone() {
+                self.cuts.extend([((at, other), until), ((other, at), until)]);
+            }
+        }
+        (0..20).for_each(|_| self.work());
+        let restarting = sides.clone().map(|side| 1 + self.dice.below(side.len()));
+        for round in 0..restarts[0].max(restarts[1]) {
+            let due = (0..2).filter(|&side| round < restarts[side]);
+            let due = due.map(|side| sides[side].start + round % restarting[side]);
+            self.restart(&due.collect::<Vec<_>>());
+        }
+    }
+
+    /// Restarts some machines, and lets their nodes catch up and write.
+    fn restart(&mut self, machines: &[usize]) {
+        for &at in machines {
+            self.kill(at);
+            self.start(at);
+        }
+        (0..40).for_each(|_| self.step());
+        for &at in machines {
+            self.write(at);
+        }
+        self.work();
+        (0..20).for_each(|_| self.step());
     }
 
     /// Starts all machines, mends all links, and waits.
@@ -148,7 +191,7 @@ impl World {
                 }
             }
             13 => {
-                let (clock, now) = (self.clock(), self.driver.now);
+                let (clock, now) = (self.clock(at), self.driver.now);
                 if let Some(node) = self.machines[at].node {
                     self.driver.core(node).set_calendar(clock, now);
                 }
@@ -162,16 +205,15 @@ impl World {
         self.step();
         for _ in 0..self.dice.below(4) {
             let at = self.dice.below(self.plan.machines);
-            if let Some(node) = self.machines[at].node {
-                self.write(at, node);
-            }
+            self.write(at);
         }
     }
 
-    fn write(&mut self, at: usize, node: NodeId) {
+    fn write(&mut self, at: usize) {
+        let Machine { node: Some(node), has_wrong_clock, .. } = self.machines[at] else { return };
         self.driver.now += Duration::from_millis(1);
         let now = self.driver.now;
-        let topic = TOPICS[self.dice.below(TOPICS.len())];
+        let topic = TOPICS[self.dice.below(if has_wrong_clock { 1 } else { TOPICS.len() })];
         // The keys change with time, so that each phase of a run has the last writes of some.
         let key = format!("k\"\n{}", self.writes.len() / 12 + self.dice.below(KEYS));
         let is_removal = self.dice.chance(400);
@@ -179,9 +221,11 @@ impl World {
         let core = self.driver.core(node);
         let known = &mut self.machines[at].known;
         known.merge(core.replica().known());
-        let is_seen =
-            |write: &Write| write.topic == topic && write.key == key && known.covers(write.id);
-        let seen = (0..self.writes.len()).filter(|&place| is_seen(&self.writes[place])).collect();
+        let is_of_key = |write: &Write| write.topic == topic && write.key == key;
+        let earlier: Vec<_> =
+            (0..self.writes.len()).filter(|&place| is_of_key(&self.writes[place])).collect();
+        let is_seen = |place: &usize| known.covers(self.writes[*place].id);
+        let seen = earlier.iter().copied().filter(is_seen).collect();
         let name = TopicName::parse(topic).expect("a topic");
         let id = core.write_map(&name, &key, (!is_removal).then_some(&value), now).expect("room");
         let write = Write {
@@ -190,6 +234,8 @@ impl World {
             key,
             is_removal,
             at: now,
+            has_wrong_clock,
+            earlier,
             seen,
             is_stored: false,
             stored_with: BTreeSet::new(),
@@ -222,7 +268,7 @@ impl World {
         let node = NodeId::from_bits(self.dice.roll() | 1);
         self.note(format_args!("{at} starts as {node}"));
         let mut core = Core::new(node, limits);
-        core.set_calendar(self.clock(), self.driver.now);
+        core.set_calendar(self.clock(at), self.driver.now);
         let machine = &mut self.machines[at];
         machine.store.clone().load(&mut core, self.driver.now);
         core.handle_disk();
@@ -231,15 +277,17 @@ impl World {
         self.driver.cores.insert(node, core);
     }
 
-    /// Returns what a node's clock says, which may be wrong by seconds or by years.
-    fn clock(&mut self) -> Duration {
+    /// Sets a machine's clock, which may be wrong by seconds or by years. Returns what it says.
+    fn clock(&mut self, at: usize) -> Duration {
         let right = TODAY + (self.driver.now - self.begun);
         let error = Duration::from_secs([3, 3_600, 300_000_000][self.dice.below(3)]);
-        match self.dice.below(3) {
+        let clock = match self.dice.below(3) {
             0 if self.plan.has_wrong_clocks => right + error,
             1 if self.plan.has_wrong_clocks => right - error,
             _ => right,
-        }
+        };
+        self.machines[at].has_wrong_clock = clock != right;
+        clock
     }
 
     fn step(&mut self) {
@@ -294,11 +342,11 @@ impl World {
                     &TopicName::parse(write.topic).expect("a topic"),
                     &write.key,
                 ));
-                let is_replaced = |seen: &&usize| {
-                    known.covers(earlier[**seen].id)
-                        && kept.is_none_or(|kept| *kept != seen.to_string())
+                let is_replaced = |rival: &&usize| {
+                    known.covers(earlier[**rival].id)
+                        && kept.is_none_or(|kept| *kept != rival.to_string())
                 };
-                write.stored_with.extend(write.seen.iter().filter(is_replaced));
+                write.stored_with.extend(write.earlier.iter().filter(is_replaced));
             }
         }
     }

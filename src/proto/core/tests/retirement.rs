@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     id::{Cause, PushKey},
-    proto::{History, HistoryReader, Snapshot, log::published_keys::KEPT_FOR},
+    proto::{History, HistoryReader, Snapshot, log::published_keys::KEPT_FOR, wire::Marker},
 };
 
 const DEAD_KEPT: Duration = Duration::from_secs(30);
@@ -197,4 +197,43 @@ fn a_duplicate_stays_hidden_when_the_key_of_its_twin_is_forgotten() {
     let log = &newcomer.replica().topics().by_name(&topic()).unwrap().log;
     let shown: Vec<_> = log.iter().map(|entry| !entry.to().are_none()).collect();
     assert_eq!(shown, [true, false]);
+}
+
+/// Goal: a store of 0.2.2 lacks the ends of most retired journals. Its records still show what its node has had.
+#[test]
+fn a_store_without_the_end_of_a_retired_journal_erases_no_write_and_revives_no_key() {
+    let write = |nodes: &mut Nodes, key| {
+        let now = nodes.now;
+        nodes.get(2).write_map(&topic(), key, Some("1"), now).unwrap();
+        nodes.settle();
+    };
+    let mut nodes = cluster([1, 2]);
+    write(&mut nodes, "before");
+    let mut side = cut_off(&mut nodes, 1);
+    write(&mut nodes, "meanwhile");
+    for id in 10..80 {
+        side.add(core(id, side.now));
+        side.publish(id);
+        side.kill(id);
+    }
+    side.pass(DEAD_KEPT * 3, STEP);
+    assert_eq!(side.get(1).replica().known().get(NodeId::from_bits(2)), Seq::FIRST);
+
+    let mut parts = snapshots::parts_of(side.get(1));
+    for part in &mut parts {
+        if let SnapshotPart::Marker(Marker::Origins(encoded)) = part {
+            let lists: [Vec<NodeId>; 2] = rmp_serde::from_read(&encoded[..]).unwrap();
+            *encoded = rmp_serde::to_vec(&lists).unwrap().into();
+        }
+    }
+    let now = side.now;
+    let mut upgraded = core(3, now);
+    upgraded.replica.maps.limits.tombstones = 0;
+    upgraded.load_checkpoint(parts, now);
+    upgraded.write_map(&topic(), "before", None, now).unwrap();
+
+    let replica = &mut nodes.get(2).replica;
+    assert!(replica.restore(upgraded.replica().known(), snapshots::parts_of(&upgraded), now));
+    let map = replica.maps().copy_of(&topic());
+    assert_eq!(map.entries().map(|entry| entry.key).collect::<Vec<_>>(), ["meanwhile"]);
 }
