@@ -286,8 +286,8 @@ mutate 'what was done before need not come before' core.rs \
 mutate 'a fence waits for no answer' pushing/fence.rs \
   's/peers\.liveness\.live\(\)\.map/peers.liveness.live().take(0).map/' \
   a_push_runs_once_if_its_client_returns_elsewhere_during_the_adoption
-mutate 'a node that catches up is not in doubt' replication/sync_state.rs \
-  's/ \|\| self\.lacks_any_backlog\(liveness, replica\) \{/ {/' \
+mutate 'a node that catches up is not in doubt' condition/sync_state.rs \
+  's/InDoubt, self\.lacks_any_backlog\(liveness, replica\)/InDoubt, false/' \
   a_node_that_returns_begins_no_push_that_its_peers_have_handled
 mutate 'a session expires on a node that catches up' core/sweep.rs \
   's/self\.raise_fence_if_in_doubt\(session, now\);//' \
@@ -360,8 +360,8 @@ whole channels::rights share 'a greedy user does not give way first' proto/log/t
   's/self\.drop_largest\(people, .*;//'
 whole channels::rights state 'a change is applied across a hole' client/state/follower.rs \
   's/\*next\.key\(\) <= self\.version\.saturating_add\(1\)/true/'
-whole deploys::ready ready 'a node is ready before it has caught up' proto/replication/sync_state/startup.rs \
-  's/Some\(lacks\) => return Stage::Behind\(lacks\),/Some(_) => State::Done,/'
+whole deploys::ready ready 'a node is ready before it has caught up' proto/condition/startup.rs \
+  's/if round\.try_finish\(facts, now\) \{/if round.try_finish(facts, now) | true {/'
 whole deploys::ready age 'a message gets younger in a journal' proto/wire/encoded.rs \
   's/fn older_by.*\{\n/$&let age = Duration::ZERO;\n/'
 whole deploys::ready gap 'the client takes no message for a duplicate' client/inbox.rs \

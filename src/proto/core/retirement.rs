@@ -112,11 +112,6 @@ impl Core {
         }
     }
 
-    /// Returns whether peers ignore this node's operations, because they remember too many nodes.
-    pub fn is_ignored(&self) -> bool {
-        self.peers.is_ignored_by_peers()
-    }
-
     /// Keeps dead nodes from being retired, by removing them from `candidates`, if that would hide a message or a gap
     /// in the topic `key` from one of its sessions.
     fn exclude_if_hiding_messages(&self, key: TopicKey, candidates: &mut Vec<NodeId>) {

@@ -6,8 +6,8 @@ use super::{ALL, Core, CoreLimits, Nodes, session, topic};
 use crate::{
     id::{Cause, NodeId, PushKey, SessionId},
     proto::{
-        CoreEvent, Durability, Ended, History, HistoryReader, LeaseState, LimitKind, Position,
-        Push, Reading, Recipients, Selection, StartAt, SubscriptionKey, TailLimits,
+        CoreEvent, Durability, Ended, History, HistoryReader, Impediment, LeaseState, LimitKind,
+        Position, Push, Reading, Recipients, Selection, StartAt, SubscriptionKey, TailLimits,
         readers::durable_readers::DurableReaders,
     },
 };
@@ -158,9 +158,9 @@ fn a_node_knows_that_a_peer_has_no_room_for_its_operations() {
     let full = (2..)
         .take(Position::MAX_OTHERS + 1)
         .map(|node| (NodeId::from_bits(node), crate::id::Seq::new(1)));
-    assert!(!nodes.get(1).is_ignored());
+    assert!(!nodes.get(1).impediments().contains(Impediment::Ignored));
     nodes.get(1).handle_link_up(NodeId::from_bits(2), full.collect(), now);
-    assert!(nodes.get(1).is_ignored());
+    assert!(nodes.get(1).impediments().contains(Impediment::Ignored));
 }
 
 /// Returns a node that knows the time of day. With a short tail, peers catch up by snapshots.
