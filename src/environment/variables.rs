@@ -138,7 +138,7 @@ impl Variables {
     }
 
     pub(super) fn flag(&self, name: &str) -> Result<Option<bool>, StartError> {
-        let flag = self.text(name).map(str::parse).transpose();
+        let flag = self.text(name).map(|text| text.to_ascii_lowercase().parse()).transpose();
         flag.map_err(|_| invalid(name, "expected true or false"))
     }
 
@@ -274,4 +274,18 @@ fn unknown(name: &str) -> StartError {
         _ => format!("after {PREFIX} comes one of {}", NAMES.join(", ")),
     };
     invalid(name, format!("there is no such setting; {hint}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flag_may_have_any_case() {
+        let flag = |value: &str| {
+            let variables = Variables([("CONTROL_BEHIND_PROXY", value.to_owned())].into());
+            variables.flag("CONTROL_BEHIND_PROXY").ok().flatten()
+        };
+        assert_eq!(["True", "FALSE", "yes"].map(flag), [Some(true), Some(false), None]);
+    }
 }
