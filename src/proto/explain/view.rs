@@ -200,8 +200,10 @@ impl<'a> View<'a> {
                 .offer
                 .as_ref()
                 .is_some_and(|offer| offer.view.get(self.id) > confirmed_seq);
-            let tail =
-                self.peers.tails.get(self.id).filter(|_| peer_state.linked && !awaits_snapshot);
+            // A peer that has just joined or returned lacks operations, whatever its load.
+            let follows = peer_state.linked && peer_state.newcomer.is_none() && !awaits_snapshot;
+            let tail = self.peers.tails.get(self.id);
+            let tail = tail.filter(|tail| follows && tail.get(confirmed_seq).is_some());
             let unconfirmed = tail.map(|tail| {
                 let behind = tail.next().since(confirmed_seq).unwrap_or(0);
                 let behind = usize::try_from(behind).unwrap_or(usize::MAX);
@@ -401,6 +403,24 @@ mod tests {
         let have = core.replica().applied().clone();
         core.handle_frame(peer, crate::proto::wire::Frame::Have(have), now);
         assert_eq!(kinds(&core), []);
+    }
+
+    #[test]
+    fn a_peer_that_has_just_joined_is_not_blamed_for_what_it_lacks() {
+        let tail = TailLimits { ops: NonZeroUsize::new(10).unwrap(), ..TailLimits::default() };
+        let limits = CoreLimits { tail, ..CoreLimits::default() };
+        let (peer, topic) = (NodeId::from_bits(2), TopicName::parse("/a").unwrap());
+        for (messages, is_live) in [(8, true), (20, false)] {
+            let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
+            for _ in 0..messages {
+                core.publish(&topic, Recipients::Everyone, "m".into(), now).unwrap();
+            }
+            core.handle_link_up(peer, Position::new(), now);
+            if is_live {
+                core.handle_live(peer, now);
+            }
+            assert_eq!(kinds(&core), [], "{messages} messages");
+        }
     }
 
     #[test]
