@@ -28,7 +28,7 @@ use std::{
 
 use bytes::Bytes;
 use chitchat::{
-    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable,
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable,
     FailureDetectorConfig, NodeState, spawn_chitchat,
 };
 use parking_lot::Mutex;
@@ -40,8 +40,8 @@ use tracing::{debug, debug_span};
 
 use self::{
     carrier::{Activity, GossipTransport, Incoming},
-    precheck::{GENERATION, Member, Precheck},
-    roster::{KnownMembers, MemberTable},
+    precheck::{GENERATION, Member, Precheck, without},
+    roster::{HOLD, KnownMembers, MemberTable},
 };
 use super::own_address::Move;
 use crate::{
@@ -82,12 +82,13 @@ impl Instance {
     async fn start(
         own: Member,
         cluster: &str,
+        entries: Vec<(String, String)>,
         outgoing: mpsc::Sender<(SocketAddr, Bytes)>,
         activity: Arc<Activity>,
     ) -> Arc<Self> {
         let (incoming, arriving) = mpsc::channel(MAX_WAITING);
         let carrier = GossipTransport::new(arriving, outgoing, activity);
-        let started = spawn_chitchat(config(own, cluster), Vec::new(), &carrier).await;
+        let started = spawn_chitchat(config(own, cluster), entries, &carrier).await;
         let chitchat = started.expect("a carrier always opens, and there are no seeds to resolve");
         Arc::new(Self { own, chitchat, incoming, precheck: Precheck::new(own, cluster.to_owned()) })
     }
@@ -109,10 +110,17 @@ impl Gossip {
     ) -> Self {
         let own = (node, addr);
         let activity = Arc::<Activity>::default();
-        let instance = Instance::start(own, cluster, outgoing.clone(), activity.clone()).await;
+        let entries = announcement.entries().into_iter();
+        let entries: Vec<_> = entries.map(|(key, value)| (key.to_owned(), value)).collect();
+        let instance =
+            Instance::start(own, cluster, entries.clone(), outgoing.clone(), activity.clone())
+                .await;
         let (instance, instances) = watch::channel(instance);
         let (shown, members) = watch::channel(SmallMap::from([own]));
         let (announcements_sender, announcements) = watch::channel(Announcements::default());
+        announcements_sender.send_modify(|first| {
+            first.by_member.insert(node, Arc::new(announcement.clone()));
+        });
         let known_members = Arc::<Mutex<KnownMembers>>::default();
         let (link_timeouts, timed_out_peers) = mpsc::channel(MAX_WAITING);
         let watcher = Watcher {
@@ -126,14 +134,13 @@ impl Gossip {
             cluster: cluster.to_owned(),
             outgoing,
             instance,
-            entries: Mutex::default(),
+            entries: Mutex::new(entries.into_iter().collect()),
             link_timeouts,
             known_members,
             activity: activity.clone(),
             members,
             announcements,
         };
-        gossip.announce(announcement).await;
         let span = debug_span!("gossip", node = %node.short());
         tasks.spawn_essential("gossip", span, watcher.run(activity, tasks.clone()));
         gossip
@@ -148,7 +155,9 @@ impl Gossip {
             Move::Renamed(addr) => {
                 let own = (self.instance().own.0, addr);
                 let outgoing = self.outgoing.clone();
-                let started = Instance::start(own, &self.cluster, outgoing, self.activity.clone());
+                let entries = self.entries.lock().clone().into_iter().collect();
+                let started =
+                    Instance::start(own, &self.cluster, entries, outgoing, self.activity.clone());
                 self.instance.send_replace(started.await);
                 self.set_entries(&[]).await;
             }
@@ -196,12 +205,12 @@ impl Gossip {
         traffic.received += 1;
         traffic.received_bytes += bytes.len() as u64;
         drop(traffic);
-        // A message is passed to chitchat, the gossip library, only if it is valid and names no excess members.
+        // chitchat, the gossip library, gets only a valid message, and only the members that it has room for.
         let instance = self.instance();
-        let named = instance.precheck.check((from, from_addr), &bytes)?;
-        let message =
-            ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|_| Refusal::Malformed)?;
-        self.known_members.lock().admit(named)?;
+        let digest = instance.precheck.check((from, from_addr), &bytes)?;
+        let excess = self.known_members.lock().admit(from, digest);
+        let message = ChitchatMessage::deserialize(&mut &without(&bytes, &excess)[..])
+            .map_err(|_| Refusal::Malformed)?;
         instance.incoming.try_send((from_addr, message)).map_err(|_| Refusal::Busy)
     }
 
@@ -242,7 +251,7 @@ impl Gossip {
         let mut peers: SmallSet<_> = self.members.borrow().values().copied().collect();
         let instance = self.instance();
         peers.remove(&instance.own.1);
-        let state = |chitchat: &mut chitchat::Chitchat| {
+        let state = |chitchat: &mut Chitchat| {
             chitchat.self_node_state().set(LEFT, "1");
             self.activity.unnotified_peers.send_replace(peers.clone());
         };
@@ -266,7 +275,7 @@ impl Gossip {
     async fn set_entries(&self, entries: &[(&str, String)]) {
         let changes = entries.iter().map(|(key, value)| ((*key).to_owned(), value.clone()));
         self.entries.lock().extend(changes);
-        let state = |chitchat: &mut chitchat::Chitchat| {
+        let state = |chitchat: &mut Chitchat| {
             let own = chitchat.self_node_state();
             // An entry that keeps its value keeps its version.
             for (key, value) in &*self.entries.lock() {
@@ -359,6 +368,9 @@ impl Watcher {
             roster.handle_heartbeats(&heartbeats, clock::now());
             send_if_changed(&self.shown, roster.shown());
             if clock::now() >= refresh_at {
+                if let Some(renewed) = self.try_forget_dead(instance, tasks).await {
+                    live = renewed;
+                }
                 refresh_at = clock::now() + REFRESH_INTERVAL;
                 let chitchat = chitchat.chitchat().lock_owned().await;
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
@@ -370,6 +382,37 @@ impl Watcher {
                 send_if_changed(&self.announcements, &announcements);
             }
         }
+    }
+
+    /// Lets chitchat forget the dead members, if it needs their room. Returns its new watch of the live members then.
+    ///
+    /// chitchat cannot remove a member. So it begins again with only this node's state, and meets the live members.
+    /// Until it has heard them, or for `HOLD`, this task publishes no change.
+    async fn try_forget_dead(
+        &self,
+        Instance { own, chitchat: handle, .. }: &Instance,
+        tasks: &Tasks,
+    ) -> Option<watch::Receiver<BTreeMap<ChitchatId, NodeState>>> {
+        let mut chitchat = handle.chitchat().lock_owned().await;
+        if !KnownMembers::needs_room(chitchat.node_states().len(), chitchat.dead_nodes().count()) {
+            return None;
+        }
+        let alive: BTreeSet<_> = chitchat.live_nodes().cloned().collect();
+        let own_state = chitchat.self_node_state().clone();
+        let config = config(*own, chitchat.cluster_id());
+        let no_seeds = watch::channel(Default::default()).1;
+        *chitchat = Chitchat::with_chitchat_id_and_seeds(config, no_seeds, Vec::new());
+        *chitchat.self_node_state() = own_state;
+        self.known_members.lock().refresh(alive.iter().filter_map(read_member).collect());
+        let mut live = chitchat.live_nodes_watcher();
+        drop(chitchat);
+        for peer in alive.iter().filter(|id| id.gossip_advertise_addr != own.1) {
+            let _ = handle.gossip(peer.gossip_advertise_addr); // It fails only if gossip has stopped.
+        }
+        let heard = live.wait_for(|live| alive.iter().all(|id| live.contains_key(id)));
+        tasks.until_cancelled(timeout(HOLD, heard)).await;
+        live.mark_changed();
+        Some(live)
     }
 }
 
@@ -391,7 +434,7 @@ fn read_live(
         alive.insert(node, addr);
         if entries.get(LEFT).is_some() {
             announcements.left.insert(node);
-        } else {
+        } else if DESCRIBING.iter().all(|key| entries.get(key).is_some()) {
             announcements
                 .by_member
                 .insert(node, Arc::new(Announcement::read(|key| entries.get(key))));
@@ -427,7 +470,7 @@ fn read_with_urls(all: &BTreeMap<ChitchatId, NodeState>) -> Vec<(SocketAddr, Ann
 }
 
 /// Returns the latest heartbeat of each member that chitchat believes to be alive.
-fn read_heartbeats(chitchat: &chitchat::Chitchat) -> SmallMap<NodeId, u64> {
+fn read_heartbeats(chitchat: &Chitchat) -> SmallMap<NodeId, u64> {
     let read = |id| Some((read_member(id)?.0, chitchat.node_state(id)?.heartbeat().into()));
     chitchat.live_nodes().filter_map(read).collect()
 }
@@ -461,6 +504,9 @@ fn config((node, addr): Member, cluster: &str) -> ChitchatConfig {
 
 /// The entry by which a member announces that it leaves.
 const LEFT: &str = "left";
+
+/// The entries that applications read. Each member sets all of them, but its heartbeats may arrive first.
+const DESCRIBING: [&str; 4] = ["role", "st", "tags", "url"];
 
 /// How long a queued message needs to leave the node. Closing the links before that would discard it.
 const SENT_WITHIN: Duration = Duration::from_millis(20);

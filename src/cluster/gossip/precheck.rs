@@ -27,7 +27,7 @@
 //! 3. Keys and values are short. Members have short names, and are few (see `roster::KnownMembers`). So digests
 //!    leave room for deltas, and every entry fits in one.
 
-use std::{collections::BTreeSet, net::SocketAddr};
+use std::{borrow::Cow, collections::BTreeSet, net::SocketAddr, ops::Range};
 
 use bytes::Buf;
 use thiserror::Error;
@@ -40,6 +40,15 @@ use crate::{
 
 /// A member, as gossip names it.
 pub(super) type Member = (NodeId, SocketAddr);
+
+/// What a digest says about one member.
+#[derive(Debug, Eq, PartialEq)]
+pub(super) struct DigestEntry {
+    pub(super) member: Member,
+    pub(super) heartbeat: u64,
+    /// Where the entry is in its message.
+    pub(super) bytes: Range<usize>,
+}
 
 /// Validates the gossip messages that one node receives.
 #[derive(Debug)]
@@ -54,10 +63,10 @@ impl Precheck {
         Self { own, cluster }
     }
 
-    /// Checks a message of the member `from`, and returns the members that it names.
+    /// Checks a message of the member `from`, and returns its digest. chitchat learns of members only from digests.
     ///
     /// Accepts any bytes: a message that breaks a rule is an error, never a panic.
-    pub(super) fn check(&self, from: Member, message: &[u8]) -> Result<BTreeSet<Member>, Refusal> {
+    pub(super) fn check(&self, from: Member, message: &[u8]) -> Result<Vec<DigestEntry>, Refusal> {
         if message.len() > MAX_MESSAGE_BYTES {
             return Err(Refusal::TooLong);
         }
@@ -68,36 +77,41 @@ impl Precheck {
         if reader.u16()? != MAGIC || reader.u8()? != VERSION {
             return Err(Refusal::Malformed);
         }
-        let mut named_members = BTreeSet::new();
+        let mut digest = Vec::new();
         match reader.u8()? {
             kind::SYN => {
-                self.check_digest(from, &mut reader, &mut named_members)?;
+                digest = self.read_digest(from, &mut reader)?;
                 if reader.text()? != self.cluster {
                     return Err(Refusal::OtherCluster);
                 }
             }
             kind::SYN_ACK => {
-                self.check_digest(from, &mut reader, &mut named_members)?;
-                self.check_delta(&mut reader, &mut named_members)?;
+                digest = self.read_digest(from, &mut reader)?;
+                self.check_delta(&mut reader)?;
             }
-            kind::ACK => self.check_delta(&mut reader, &mut named_members)?,
+            kind::ACK => self.check_delta(&mut reader)?,
             unknown => return Err(Refusal::UnknownKind(unknown)),
         }
-        if reader.0.is_empty() { Ok(named_members) } else { Err(Refusal::Malformed) }
+        if reader.0.is_empty() { Ok(digest) } else { Err(Refusal::Malformed) }
     }
 
-    /// Checks a digest. It lists how much the sender knows about each member, including itself.
-    fn check_digest(
+    /// Reads a digest. It lists how much the sender knows about each member, including itself.
+    fn read_digest(
         &self,
         from: Member,
         reader: &mut Unparsed<'_>,
-        named_members: &mut BTreeSet<Member>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<Vec<DigestEntry>, Refusal> {
+        let end = DIGEST_AT + reader.0.len();
+        let mut named_members = BTreeSet::new();
+        let mut digest = Vec::new();
         for _ in 0..reader.u16()? {
+            let start = end - reader.0.len();
             let member = read_member(reader)?;
-            for _heartbeat_and_versions in 0..3 {
+            let heartbeat = reader.counter()?;
+            for _version in 0..2 {
                 reader.counter()?;
             }
+            digest.push(DigestEntry { member, heartbeat, bytes: start..end - reader.0.len() });
             let has_other_address = |(node, addr): Member| member.0 == node && member.1 != addr;
             if has_other_address(self.own) || has_other_address(from) {
                 return Err(Refusal::Impostor);
@@ -106,19 +120,14 @@ impl Precheck {
                 return Err(Refusal::Malformed);
             }
         }
-        if named_members.contains(&from) { Ok(()) } else { Err(Refusal::Anonymous) }
+        if named_members.contains(&from) { Ok(digest) } else { Err(Refusal::Anonymous) }
     }
 
-    /// Checks a delta, the part of a gossip message that carries changes to members' state. Adds those members to
-    /// `named_members`.
+    /// Checks a delta, the part of a gossip message that carries changes to members' state.
     ///
     /// Each member may appear once, followed by entries with rising versions or by one bare version. A delta must not
     /// be about this node.
-    fn check_delta(
-        &self,
-        reader: &mut Unparsed<'_>,
-        named_members: &mut BTreeSet<Member>,
-    ) -> Result<(), Refusal> {
+    fn check_delta(&self, reader: &mut Unparsed<'_>) -> Result<(), Refusal> {
         let operations = inflate(reader)?;
         let mut reader = Unparsed(&operations);
         let mut last = PreviousOperation::None;
@@ -152,9 +161,24 @@ impl Precheck {
                 _ => return Err(Refusal::Malformed),
             };
         }
-        named_members.append(&mut seen);
         Ok(())
     }
+}
+
+/// Returns a checked message without some entries of its digest, which are in their order.
+pub(super) fn without<'a>(message: &'a [u8], entries: &[DigestEntry]) -> Cow<'a, [u8]> {
+    if entries.is_empty() {
+        return message.into();
+    }
+    let count = (&message[DIGEST_AT..]).get_u16_le() - entries.len() as u16;
+    let mut rest = [&message[..DIGEST_AT], &count.to_le_bytes()].concat();
+    let mut from = rest.len();
+    for entry in entries {
+        rest.extend(&message[from..entry.bytes.start]);
+        from = entry.bytes.end;
+    }
+    rest.extend(&message[from..]);
+    rest.into()
 }
 
 /// The previous operation of a delta, as far as it matters for the next one.
@@ -249,9 +273,6 @@ pub(crate) enum Refusal {
     Absurd,
     #[error("the message, or a part of it, is too large")]
     Oversized,
-    /// A resend can succeed after some minutes, once dead members have been forgotten.
-    #[error("the message names more members than this node keeps track of")]
-    TooManyMembers,
     /// The queue of incoming messages is full. A resend can succeed shortly.
     #[error("too many gossip messages are waiting")]
     Busy,
@@ -266,6 +287,9 @@ pub(super) const GENERATION: u64 = 0;
 const MAGIC: u16 = 45_139;
 
 const VERSION: u8 = 0;
+
+/// Where a digest begins: after the magic, the version and the kind.
+const DIGEST_AT: usize = 4;
 
 /// The last message of an exchange in which the other member lacks nothing.
 pub(super) const EMPTY_ACK: [u8; 5] =
@@ -347,7 +371,7 @@ mod tests {
     const OWN: u64 = 1;
     const PEER: u64 = 2;
 
-    fn check(message: &[u8]) -> Result<BTreeSet<Member>, Refusal> {
+    fn check(message: &[u8]) -> Result<Vec<DigestEntry>, Refusal> {
         let precheck = Precheck::new(member(OWN), "chat".into());
         precheck.check(member(PEER), message)
     }
@@ -358,16 +382,18 @@ mod tests {
 
     #[test]
     fn messages_of_chitchat_are_accepted() {
-        let named_members = BTreeSet::from([member(PEER), member(3)]);
-        let digest = digest(&[(OWN, 9), (PEER, 9), (3, 9)]);
-        let all = BTreeSet::from([member(OWN), member(PEER), member(3)]);
-        assert_eq!(check(&message(kind::SYN, &[digest.clone(), text("chat")])), Ok(all.clone()));
         let operations =
             [about(PEER, 0), entry("st", "active", 1), entry("x", "", 7), about(3, 0), bare(5)];
-        assert_eq!(check(&ack(&operations)), Ok(named_members));
+        assert_eq!(check(&ack(&operations)), Ok(Vec::new()));
+        assert_eq!(check(&ack(&[])), Ok(Vec::new()));
         let delta = zstd_delta(&operations.concat());
-        assert_eq!(check(&message(kind::SYN_ACK, &[digest, delta])), Ok(all));
-        assert_eq!(check(&ack(&[])), Ok(BTreeSet::new()));
+        for (kind, rest) in [(kind::SYN, text("chat")), (kind::SYN_ACK, delta)] {
+            let whole = message(kind, &[digest(&[(OWN, 7), (PEER, 8), (3, 9)]), rest.clone()]);
+            let mut entries = check(&whole).unwrap();
+            let DigestEntry { member: kept, heartbeat, .. } = entries.remove(1);
+            assert_eq!((kept, heartbeat), (member(PEER), 8));
+            assert_eq!(without(&whole, &entries), message(kind, &[digest(&[(PEER, 8)]), rest]));
+        }
     }
 
     #[test]

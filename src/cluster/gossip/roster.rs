@@ -16,12 +16,12 @@
 //! 3. No other member is shown, except after a gap, for [`HOLD`].
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     time::{Duration, Instant},
 };
 
-use super::precheck::{Member, Refusal};
+use super::precheck::{DigestEntry, Member};
 use crate::{id::NodeId, proto::SmallMap};
 
 /// The members of the cluster, as one node sees them.
@@ -170,10 +170,14 @@ const UNHEARD_FOR: Duration = super::GOSSIP_INTERVAL.saturating_mul(4);
 /// The members, alive or dead, that chitchat knows or is about to hear of.
 ///
 /// chitchat fails once the digest of all members, including the dead, leaves no room for anything else in a
-/// message. A broken member can invent any number of them. So a message that would exceed the limit is
-/// refused.
+/// message. Each restart adds a member, and a broken member can invent any number. So the dead give way: among many
+/// members, a new one must show that it is alive, and chitchat forgets the dead before it is full.
 #[derive(Debug, Default)]
-pub(super) struct KnownMembers(BTreeSet<Member>);
+pub(super) struct KnownMembers {
+    admitted: BTreeSet<Member>,
+    /// The highest heartbeat of each member that was not admitted.
+    waiting: BTreeMap<Member, u64>,
+}
 
 impl KnownMembers {
     /// The digest of twice as many members with the longest addresses has 48,300 bytes. That leaves chitchat
@@ -181,19 +185,44 @@ impl KnownMembers {
     /// checked before the last [`refresh`](Self::refresh) may still wait.
     pub(super) const MAX_MEMBERS: usize = 350;
 
-    /// Adds the members that a message names, unless there would be too many.
-    pub(super) fn admit(&mut self, named: BTreeSet<Member>) -> Result<(), Refusal> {
-        let new = named.difference(&self.0).count();
-        if self.0.len() + new > Self::MAX_MEMBERS {
-            return Err(Refusal::TooManyMembers);
+    /// How many members may wait for their next heartbeat. Beyond that, the list begins again.
+    const MAX_WAITING: usize = 4_096;
+
+    /// How many members may arrive between two checks of [`needs_room`](Self::needs_room).
+    const RESERVE: usize = 50;
+
+    /// Adds the members of a digest that `sender` has sent. Returns the entries that chitchat must not see.
+    pub(super) fn admit(
+        &mut self,
+        sender: NodeId,
+        mut digest: Vec<DigestEntry>,
+    ) -> Vec<DigestEntry> {
+        digest.retain(|entry| !self.admitted.contains(&entry.member));
+        let has_room_for_dead = self.admitted.len() + digest.len() <= Self::MAX_MEMBERS / 2;
+        if self.waiting.len() > Self::MAX_WAITING {
+            self.waiting.clear();
         }
-        self.0.extend(named);
-        Ok(())
+        digest.retain(|&DigestEntry { member, heartbeat, .. }| {
+            let highest = self.waiting.remove(&member).unwrap_or(heartbeat);
+            let is_alive = member.0 == sender || heartbeat > highest;
+            if has_room_for_dead || is_alive && self.admitted.len() < Self::MAX_MEMBERS {
+                self.admitted.insert(member);
+                return false;
+            }
+            self.waiting.insert(member, highest.max(heartbeat));
+            true
+        });
+        digest
+    }
+
+    /// Returns whether chitchat is nearly full with its `members`, and would gain much room without the `dead` ones.
+    pub(super) fn needs_room(members: usize, dead: usize) -> bool {
+        members + Self::RESERVE >= Self::MAX_MEMBERS && dead >= Self::RESERVE
     }
 
     /// Sets the members that chitchat knows now.
     pub(super) fn refresh(&mut self, members: BTreeSet<Member>) {
-        self.0 = members;
+        self.admitted = members;
     }
 }
 
@@ -316,19 +345,17 @@ mod tests {
         assert_eq!(*roster.shown(), members(&[1, 2]));
     }
 
-    fn many(ids: std::ops::Range<u64>) -> BTreeSet<Member> {
-        ids.map(member).collect()
-    }
-
     #[test]
-    fn members_beyond_the_limit_are_refused_until_others_are_forgotten() {
+    fn among_many_members_only_the_living_are_admitted_up_to_the_limit() {
         let mut known = KnownMembers::default();
+        let mut excess = |ids: std::ops::Range<u64>, heartbeat| {
+            let entry = |id| DigestEntry { member: member(id), heartbeat, bytes: 0..0 };
+            known.admit(member(100).0, ids.map(entry).collect()).len()
+        };
         let most = KnownMembers::MAX_MEMBERS as u64;
-        assert_eq!(known.admit(many(0..most)), Ok(()));
-        assert_eq!(known.admit(many(5..most)), Ok(()), "these are known already");
-        assert_eq!(known.admit(many(0..most + 1)), Err(Refusal::TooManyMembers));
-        known.refresh(many(0..2));
-        assert_eq!(known.admit(many(1..most)), Ok(()));
-        assert_eq!(known.admit(many(most..most + 1)), Err(Refusal::TooManyMembers));
+        assert_eq!(excess(0..100, 7), 0);
+        assert_eq!(excess(0..200, 7), 99, "the sender is alive");
+        assert_eq!([6, 7, 8].map(|heartbeat| excess(0..200, heartbeat)), [99, 99, 0]);
+        assert_eq!([8, 9].map(|heartbeat| excess(0..most + 1, heartbeat)), [151, 1]);
     }
 }

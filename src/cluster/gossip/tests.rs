@@ -199,24 +199,67 @@ async fn the_number_of_members_that_a_peer_can_invent_is_limited() {
     let net = Net::default();
     let nodes = net.start_all(2).await;
     let (from, addr) = member(2);
-    let mut refused = 0;
     for batch in 0..100 {
         let mut invented: Vec<_> = (0..50).map(|id| (1000 + batch * 50 + id, 9)).collect();
         invented.push((2, 9));
         let syn = message(0, &[digest(&invented), text("chat")]);
-        match nodes[0].handle(addr, from, syn.into()) {
-            Ok(()) => {}
-            Err(refusal) => {
-                assert_eq!(refusal, Refusal::TooManyMembers);
-                refused += 1;
-            }
-        }
+        nodes[0].handle(addr, from, syn.into()).unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(refused >= 90, "{refused}");
+    let known =
+        nodes[0].instance().chitchat.with_chitchat(|chitchat| chitchat.node_states().len()).await;
+    assert!(known <= KnownMembers::MAX_MEMBERS, "{known}");
     net.start(3, &net.tasks).await;
     nodes[0].leave().await;
     sees(&nodes[1], &[2]).await;
+}
+
+/// Goal: after any number of restarts, sound nodes accept each other's gossip, stay members, and admit a new node.
+///
+/// Method: one node hears of twenty new members in each round, whose heartbeats rise once and then stop.
+#[tokio::test(start_paused = true)]
+async fn dead_members_give_way_to_new_ones() {
+    let net = Net::default();
+    let nodes = net.start_all(3).await;
+    let (from, addr) = member(2);
+    for first in (1000..1800).step_by(20) {
+        for heartbeat in [1, 2] {
+            let named: Vec<_> = (first..first + 20).chain([2]).map(|id| (id, heartbeat)).collect();
+            let syn = message(0, &[digest(&named), text("chat")]);
+            assert_eq!(nodes[0].handle(addr, from, syn.into()), Ok(()));
+        }
+        tokio::time::sleep(GOSSIP_INTERVAL).await;
+        for node in &nodes {
+            for (id, _) in [1, 2, 3].map(member) {
+                assert!(node.members().borrow().contains_key(&id));
+                assert!(node.announcements().borrow().by_member.contains_key(&id));
+            }
+        }
+    }
+    let new = net.start(4, &net.tasks).await;
+    new.meet(member(1).1);
+    for node in nodes.iter().chain([&new]) {
+        sees(node, &[1, 2, 3, 4]).await;
+    }
+    nodes[0].leave().await;
+    assert!(timeout(GOSSIP_INTERVAL * 2, sees(&new, &[2, 3, 4])).await.is_ok(), "its news count");
+    assert!(!net.refused.lock().iter().any(|refusal| *refusal != Refusal::AboutUs));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_has_no_announcement_until_all_of_it_has_arrived() {
+    let net = Net::default();
+    let node = net.start(1, &net.tasks).await;
+    assert!(node.announcements().borrow().by_member.contains_key(&member(1).0));
+    let (from, addr) = member(2);
+    let part = plain_delta(&[about(2, 0), entry("role", "edge", 1)].concat());
+    for heartbeat in 1..10 {
+        let syn_ack = message(1, &[digest(&[(2, heartbeat)]), part.clone()]);
+        node.handle(addr, from, syn_ack.into()).unwrap();
+        tokio::time::sleep(GOSSIP_INTERVAL).await;
+    }
+    sees(&node, &[1, 2]).await;
+    assert!(!node.announcements().borrow().by_member.contains_key(&from));
 }
 
 #[tokio::test(start_paused = true)]
@@ -236,28 +279,6 @@ async fn no_member_can_pose_as_this_node() {
     let syn = message(0, &[digest(&[(1, 9)]), text("chat")]);
     let (own, addr) = member(1);
     assert_eq!(nodes[0].handle(addr, own, syn.into()), Err(Refusal::Impostor));
-}
-
-/// Goal: members that have long been dead are forgotten, and make room for others.
-///
-/// Method: invent as many members as there may be, wait for more than the ten minutes of grace, and invent
-/// more.
-#[tokio::test(start_paused = true)]
-#[ignore = "full tier: slow"]
-async fn dead_members_are_forgotten_in_the_end() {
-    let net = Net::default();
-    let node = net.start(1, &net.tasks).await;
-    let (from, addr) = member(2);
-    let syn = |first: u64| {
-        let mut invented: Vec<_> = (first..first + 300).map(|id| (id, 9)).collect();
-        invented.push((2, 9));
-        Bytes::from(message(0, &[digest(&invented), text("chat")]))
-    };
-    assert_eq!(node.handle(addr, from, syn(1000)), Ok(()));
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(node.handle(addr, from, syn(2000)), Err(Refusal::TooManyMembers));
-    tokio::time::sleep(Duration::from_secs(10 * 60)).await;
-    assert_eq!(node.handle(addr, from, syn(2000)), Ok(()));
 }
 
 /// Goal: all nodes learn what a node announces about itself, at first and later, and that it has left.
