@@ -19,6 +19,8 @@ use crate::proto::Roster;
 #[derive(Debug)]
 pub struct Members {
     roster: watch::Receiver<Roster>,
+    /// The list from which the next change must differ.
+    last: Roster,
     /// Waits for the next change, with its own receiver. The future is kept between polls, because dropping
     /// it would unregister the waker.
     change: Option<ReusableBoxFuture<'static, Option<watch::Receiver<Roster>>>>,
@@ -30,8 +32,8 @@ impl RefUnwindSafe for Members {}
 
 impl Members {
     pub(crate) fn new(mut roster: watch::Receiver<Roster>) -> Self {
-        roster.mark_unchanged();
-        Self { roster, change: None }
+        let last = roster.borrow_and_update().announced();
+        Self { roster, last, change: None }
     }
 
     /// Returns a new handle that reports only the changes from now on.
@@ -41,6 +43,11 @@ impl Members {
 
     /// Returns the live nodes, including this one.
     pub fn current(&self) -> Roster {
+        self.roster.borrow().announced()
+    }
+
+    /// Returns the live nodes, also those whose announcement has yet to arrive.
+    pub(crate) fn with_unannounced(&self) -> Roster {
         self.roster.borrow().clone()
     }
 
@@ -58,7 +65,7 @@ impl Members {
 
 impl Clone for Members {
     fn clone(&self) -> Self {
-        Self { roster: self.roster.clone(), change: None }
+        Self { roster: self.roster.clone(), last: self.last.clone(), change: None }
     }
 }
 
@@ -67,15 +74,20 @@ impl Stream for Members {
 
     /// Yields the list of the cluster's nodes each time that it changes.
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Roster>> {
-        let Self { roster, change } = self.get_mut();
-        let waiting =
-            change.get_or_insert_with(|| ReusableBoxFuture::new(wait_for_change(roster.clone())));
-        let changed = ready!(waiting.poll(cx));
-        *change = None;
-        Poll::Ready(changed.map(|changed| {
+        let Self { roster, last, change } = self.get_mut();
+        loop {
+            let waiting = change
+                .get_or_insert_with(|| ReusableBoxFuture::new(wait_for_change(roster.clone())));
+            let changed = ready!(waiting.poll(cx));
+            *change = None;
+            let Some(changed) = changed else { return Poll::Ready(None) };
             *roster = changed;
-            roster.borrow_and_update().clone()
-        }))
+            let current = roster.borrow_and_update().announced();
+            if current != *last {
+                last.clone_from(&current);
+                return Poll::Ready(Some(current));
+            }
+        }
     }
 }
 
@@ -93,7 +105,8 @@ mod tests {
     use crate::{id::NodeId, proto::Member};
 
     fn roster(node: u64) -> Roster {
-        Roster::new(Member::new(NodeId::from_bits(node), ([127, 0, 0, 1], 5701).into(), None), [])
+        let addr = ([127, 0, 0, 1], 5701).into();
+        Roster::new(Member::new(NodeId::from_bits(node), addr, Some(Default::default())), [])
     }
 
     #[tokio::test]

@@ -219,7 +219,8 @@ impl ClusterLookup {
         if !connection.is_polling {
             return Some(asking.await);
         }
-        let nodes = u32::try_from(self.members.current().members().len()).unwrap_or(u32::MAX);
+        let nodes =
+            u32::try_from(self.members.with_unannounced().members().len()).unwrap_or(u32::MAX);
         let check = GuardCheck {
             hub,
             connection: &connection,

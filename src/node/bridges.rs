@@ -155,7 +155,7 @@ async fn supervise_bridges(node: &Node, mut runners: Vec<BridgeRunner>, mut repo
             () = leases => {}
             () = asking => {}
         }
-        let roster = members.current();
+        let roster = members.with_unannounced();
         reports.0.retain(|peer, _| roster.get(*peer).is_some());
         for runner in &mut runners {
             runner.decide(node, &reports);
@@ -199,7 +199,7 @@ impl BridgeRunner {
         for (_, report) in reports.of(&self.task) {
             self.task.learn(report); // How far that peer has sent.
         }
-        let roster = node.members().current();
+        let roster = node.members().with_unannounced();
         let is_active =
             |id| roster.get(id).is_some_and(|member| member.state() == MemberState::Active);
         if !is_active(node.id()) && reports.of(&self.task).any(|(peer, _)| is_active(peer)) {
@@ -231,7 +231,7 @@ impl Reports {
         let is_due = |known: &Vec<BridgeReport>| {
             known.iter().any(|one| asks_all_peers || one.node.is_some())
         };
-        let roster = node.members().current();
+        let roster = node.members().with_unannounced();
         let peers = roster.members().iter().map(|member| member.id);
         let mut answers = FuturesUnordered::new();
         for peer in peers.filter(|peer| *peer != node.id() && self.0.get(peer).is_none_or(is_due)) {

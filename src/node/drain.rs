@@ -257,7 +257,7 @@ impl Node {
     /// Returns whether no other member is active.
     fn is_last_node(&self) -> bool {
         let stays = |member: &crate::Member| !member.this && member.state() == MemberState::Active;
-        !self.members().current().members().iter().any(stays)
+        !self.members().with_unannounced().members().iter().any(stays)
     }
 
     /// Logs the pushes that stay unhandled because no node is left to run them, and returns how many they are.

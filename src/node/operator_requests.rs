@@ -131,7 +131,7 @@ impl Node {
         request: &OperatorRequest,
     ) -> Vec<(NodeId, Result<Value, AskError>)> {
         let nodes: Vec<_> =
-            self.members().current().members().iter().map(|member| member.id).collect();
+            self.members().with_unannounced().members().iter().map(|member| member.id).collect();
         let asked =
             nodes.into_iter().map(async |node| (node, self.ask_for_json(node, request).await));
         let mut answers = futures_util::future::join_all(asked).await;

@@ -191,14 +191,6 @@ async fn a_new_member_watch_does_not_report_earlier_changes() {
     let (first, _second) = (chat(&place).await, chat(&place).await);
     sees(&first, 2).await;
     let mut members = first.members();
-    // A node's metadata arrives shortly after the node joins, and the watch reports that as another change.
-    let has_told = async {
-        while !members.current().members().iter().all(|member| member.has_told()) {
-            members.changed().await.unwrap();
-        }
-    };
-    within(TIMEOUT, "both nodes are described", has_told).await;
-    let mut members = first.members();
     assert_eq!(members.current().members().len(), 2);
     assert!(timeout(QUIET, members.changed()).await.is_err(), "nothing has changed since");
 }

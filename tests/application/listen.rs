@@ -93,10 +93,6 @@ async fn a_signal_drains_the_node_and_ends_its_server() {
     let elsewhere = place.node().route("/chat/{room}", publish).public_url("https://b.example");
     let staying = elsewhere.start().await.unwrap();
     meet([&leaving, &staying]).await;
-    until("the other node's URL is known", || {
-        leaving.members().current().members().iter().all(|member| member.has_told())
-    })
-    .await;
     let (signal, signalled) = oneshot::channel::<()>();
     let server = leaving.listen(reserved_addr()).unwrap().shutdown_on(signalled);
     let http = server.local_addr();

@@ -4,7 +4,7 @@
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use crate::support::{
-    Client, Place, Stream, TIMEOUT, get, meet, post, publish, request, serve, spawn, until, within,
+    Client, Place, Stream, TIMEOUT, get, meet, post, publish, request, serve, spawn, within,
 };
 use exosphere::{Limits, Node, Pace, TlsFiles};
 use rustls::{ClientConfig, RootCertStore, pki_types::ServerName};
@@ -227,9 +227,6 @@ async fn a_node_admits_the_page_of_a_peer_that_stopped_just_after_its_start() {
     let http = serve(&lasting);
     let brief = place.node().start().await.unwrap();
     meet([&lasting, &brief]).await;
-    let has_gossiped =
-        || brief.members().current().members().iter().all(|member| member.has_told());
-    until("gossip has begun", has_gossiped).await;
     let page = serve(&brief);
     get(page, "/").await;
     brief.drain(Pace::default()).await;

@@ -137,7 +137,7 @@ impl TextStream {
         });
         // Otherwise a reader on another node could take the run before for the latest.
         let receipt = Receipt::new(id, Arc::clone(hub));
-        let others = self.cluster.members().current().members().len().saturating_sub(1);
+        let others = self.cluster.members().with_unannounced().members().len().saturating_sub(1);
         let _ = tokio::time::timeout(KNOWN_TIMEOUT, receipt.stored(others)).await; // A node may just have died.
         Ok(StreamWriter { run, commands, ended })
     }
@@ -185,7 +185,7 @@ impl TextStream {
     /// Returns whether this node drains, and only its streams keep it running.
     fn is_about_to_stop(&self) -> bool {
         let hub = &self.topic.hub;
-        let members = self.cluster.members().current();
+        let members = self.cluster.members().with_unannounced();
         members.get(hub.id()).is_some_and(|own| own.state() == MemberState::Draining)
             && hub.attachment_count() == 0
             && hub.runs() == 0
@@ -215,7 +215,7 @@ impl TextStream {
         Ok(match tokio::time::timeout(ANSWER_TIMEOUT, self.end_of(run)).await.ok().flatten() {
             Some(end) => end == StreamEvent::End(StreamEnd::Stopped),
             // A writer that is only slow will still stop. One whose node has died meanwhile has failed.
-            None => self.cluster.members().current().get(writer).is_some(),
+            None => self.cluster.members().with_unannounced().get(writer).is_some(),
         })
     }
 }
@@ -383,7 +383,7 @@ impl WriterTask {
         let end = loop {
             let awake_at = clock::now();
             let was_paused = || clock::now() > awake_at + PAUSED_FROM;
-            peers = self.members.current().members().len().saturating_sub(1).max(peers);
+            peers = self.members.with_unannounced().members().len().saturating_sub(1).max(peers);
             let next = async {
                 tokio::time::sleep_until(next_batch_at.into()).await;
                 commands.recv().await

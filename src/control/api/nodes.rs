@@ -247,7 +247,7 @@ async fn report(node: &Node, of: &NodeQuery) -> Result<NodeReport, Problem> {
 
 /// Returns the node with this id, if it is a member.
 pub(super) fn member(node: &Node, id: &str) -> Result<NodeId, Problem> {
-    let members = node.members().current();
+    let members = node.members().with_unannounced();
     let found = members.members().iter().find(|member| member.id.to_string() == id);
     found.map(|member| member.id).ok_or_else(|| Problem::missing("node"))
 }

@@ -82,7 +82,7 @@ impl Chores<'_> {
     /// Deletes old calls, and the rows whose messages would survive this node. Returns how many rows those were.
     async fn clean(&self) -> sqlx::Result<usize> {
         let mut rows = Vec::from_iter(self.outbox.lock().due(clock::now()).take(CLEAN_ROWS));
-        let is_alone = self.cluster.members().current().members().len() == 1;
+        let is_alone = self.cluster.members().with_unannounced().members().len() == 1;
         let is_unsafe = |id| !is_alone && self.hub.read(|core| core.stored_on(id) == 0);
         if let Some(at) = rows.iter().position(|row| self.own_message(row).is_some_and(is_unsafe)) {
             rows.truncate(at);

@@ -44,8 +44,8 @@ impl Member {
     }
 
     /// Returns whether the node's announcement has arrived. That takes some moments after the node
-    /// is first seen.
-    pub fn has_told(&self) -> bool {
+    /// is first seen. Applications see a member only from then on.
+    pub(crate) fn has_told(&self) -> bool {
         self.announcement.is_some()
     }
 
@@ -128,6 +128,11 @@ impl Roster {
     /// Returns the nodes, by address.
     pub fn members(&self) -> &[Member] {
         &self.0
+    }
+
+    /// Returns the list for applications: without the nodes whose announcement has yet to arrive.
+    pub(crate) fn announced(&self) -> Self {
+        Self(self.0.iter().filter(|member| member.has_told()).cloned().collect())
     }
 
     /// Returns the patterns of the channels that have `part` on a peer whose applications differ from this node's.
@@ -216,11 +221,14 @@ pub enum Departure {
 
 impl MemberEvent {
     /// Returns what has happened between two rosters. `departure` returns why a node is gone.
+    ///
+    /// A node joins once its announcement has arrived.
     pub fn between(
         before: &Roster,
         after: &Roster,
         departure: impl Fn(&Member) -> Departure,
     ) -> Vec<Self> {
+        let [before, after] = [before, after].map(Roster::announced);
         let gone = before.members().iter().filter(|member| after.get(member.id).is_none());
         let gone = gone.map(|member| {
             let event = match departure(member) {

@@ -6,7 +6,7 @@ use exosphere::{client::CallError, sim::Cluster};
 use tokio::time::{sleep, timeout};
 
 use super::*;
-use crate::support::{meet, until};
+use crate::support::meet;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -92,8 +92,6 @@ async fn gossip_tells_an_old_node_which_posts_to_refuse_only_for_now() {
     let (old, addr) = start(&place, old_release()).await;
     let (new, _) = start(&place, new_release()).await;
     meet([&old, &new]).await;
-    let has_heard = || old.members().current().members().iter().all(|member| member.has_told());
-    until("the announcement arrives", has_heard).await;
 
     for (path, status) in [("/poll/1", 503), ("/room", 503), ("/pol/1", 404)] {
         assert_eq!(post(addr, path, br#"["say","a"]"#).await.status, status, "{path}");

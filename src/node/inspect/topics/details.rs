@@ -96,7 +96,7 @@ impl Node {
     }
 
     fn run_report(&self, run: &KeptRun) -> StreamReport {
-        run.report(|writer| self.members().current().get(writer).is_some())
+        run.report(|writer| self.members().with_unannounced().get(writer).is_some())
     }
 }
 
