@@ -29,7 +29,7 @@ use crate::{
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// The same for nodes that have never been there, and for their names. Nodes do not all start at the same moment.
-const WARN_AFTER_START: Duration = Duration::from_secs(30);
+const WARN_AFTER_START: Duration = Duration::from_secs(25);
 
 /// The same for nodes that have answered before. They may restart, or name servers may still list them.
 const WARN_AFTER_LOSS: Duration = Duration::from_secs(60);
@@ -129,13 +129,15 @@ impl Advice {
         match self {
             Self::Address => {
                 "open its UDP port, or give it an address that all nodes reach, with \
-                `EXOSPHERE_ADVERTISE` or `Builder::advertise`"
+                `EXOSPHERE_ADVERTISE` or `Builder::advertise`. A link also needs an MTU of at least \
+                1228 bytes, or 1248 for IPv6"
             }
             Self::Broker => "check the broker, whose error is in this node's log",
             Self::License => "the licence has refused a node, so add seats, or lower `min_nodes`",
             Self::NeverAnswered => {
                 "start that node, or remove it from the seeds or the name server. If it runs, \
-                check that UDP passes between all nodes in both directions"
+                check that UDP passes between all nodes in both directions, with an MTU of at least \
+                1228 bytes, or 1248 for IPv6"
             }
             Self::Secret => {
                 "give all nodes the same secret, cluster name and authority, and renew expired certificates"
