@@ -197,13 +197,16 @@ impl Builder {
     /// Sets the URL at which clients can reach this particular node, without a path:
     /// `https://a.chat.example:8443`. Clients of the other nodes learn it, and go there when their node fails or
     /// [drains](crate::Node::drain). Defaults to none. A node that listens on loopback needs none.
+    ///
+    /// All nodes admit the pages of this origin.
     pub fn public_url(mut self, url: impl Into<String>) -> Self {
         self.mesh.announcement.url = Some(url.into());
         self
     }
 
     /// Adds an origin, such as `https://chat.example`, whose pages may connect, in addition to the pages
-    /// that this node's own host or a peer on loopback serves. May be called several times. Defaults to none.
+    /// of this node's own host, of a peer on loopback, and of the nodes' [public URLs](Self::public_url). May be called
+    /// several times. Defaults to none.
     ///
     /// `https://*.chat.example` allows all subdomains, and `http://localhost:*` every port of a host. `*` allows all
     /// origins, but ignores their cookies and Basic credentials. Use no wildcard for a shared domain such as `github.io`:

@@ -41,7 +41,7 @@ impl Node {
         });
     }
 
-    /// Starts the task that admits the pages of each node on this machine, once gossip has brought its URL.
+    /// Starts the task that admits the pages of each node, once gossip has brought its URL.
     ///
     /// The rosters are not enough for that. A URL may arrive together with its node's goodbye, or the node may
     /// leave while the broadcaster waits for the URL of another.

@@ -123,7 +123,7 @@ impl Server {
         let upgrade = request.extensions_mut().remove::<OnUpgrade>();
         let (mut parts, body) = request.into_parts();
         websocket::translate_extended_connect(&mut parts);
-        // A page that another node on this machine has served is allowed without a setting.
+        // A page that another node has served is allowed without a setting.
         PageOfPeer::mark(&mut parts, &self.hub);
         if self.connect_policy.is_from_stranger(&parts)
             && let Some(placeholder) = middleware::withhold_credentials(&mut parts)

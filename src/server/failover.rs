@@ -47,14 +47,14 @@ impl FailoverCheck {
             return;
         }
         let Some(origin) = origin_of(request) else { return };
-        let names_page = |pattern: &str| {
+        let names_page = |pattern: &String| {
             let pattern = AllowedOrigin::parse(pattern.trim_end_matches('/'));
             pattern.is_some_and(|pattern| pattern.allows(&origin))
         };
-        if allowed.iter().any(|pattern| names_page(pattern)) {
+        if allowed.iter().any(names_page) || hub.public_urls().read().is_public_origin(&origin) {
             return;
         }
-        let url = hub.public_urls().read().remote().find(|url| !names_page(url)).map(str::to_owned);
+        let url = hub.public_urls().read().remote().next().map(str::to_owned);
         if let Some(url) = url
             && is_first(&self.has_warned_of_origin)
         {

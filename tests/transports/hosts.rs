@@ -77,14 +77,19 @@ async fn a_cookie_that_cannot_reach_all_public_hosts_is_a_warning() {
 
 #[tokio::test]
 async fn a_page_that_another_public_url_would_refuse_is_a_warning() {
-    for (allowed, warns) in [("http://other.test", true), ("http://*.app.test", false)] {
+    let cases = [
+        ("www", "http://other.test", true),
+        ("www", "http://*.app.test", false),
+        ("a", "http://other.test", false),
+    ];
+    for (page, allowed, warns) in cases {
         let log = Log::default();
         let _log = tracing::subscriber::set_default(log.clone());
         let place = Place::new("page-origin");
         let (_nodes, http) = start(&place, |builder| builder.allow_origin(allowed)).await;
         assert!(!log.has("cannot fail over"), "a program has no origin");
-        connect(http, "", &["Referer: http://a.app.test/inbox"]).await;
-        assert_eq!(log.has("cannot fail over"), warns, "{allowed}");
+        connect(http, "", &[&format!("Referer: http://{page}.app.test/inbox")]).await;
+        assert_eq!(log.has("cannot fail over"), warns, "{page} {allowed}");
     }
 }
 

@@ -3,9 +3,13 @@
 //! A URL that the application has set is public. A loopback URL is only for a client that has dialed this node's own
 //! loopback port: behind a proxy it would be an internal address, and mean the client's machine.
 //!
-//! *Page ports* are the loopback ports whose pages may connect.
+//! *Page ports* are the loopback ports whose pages may connect. *Page origins* are the origins of the other public
+//! URLs. Both are kept after their node is gone, because a page may outlive it.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::VecDeque,
+    net::{IpAddr, SocketAddr},
+};
 
 use crate::proto::{
     Announcement, Member, MemberState, Roster, SmallSet, wire::postman::ClusterView,
@@ -16,6 +20,9 @@ const MAX_URLS: usize = 16;
 
 /// The most loopback ports that are remembered. Beyond that, only pages of live nodes may connect.
 const MAX_PAGE_PORTS: usize = 128;
+
+/// The most page origins: more than gossip knows members. At the limit, the oldest is forgotten.
+const MAX_PAGE_ORIGINS: usize = 1_024;
 
 /// Where clients reach the nodes of a cluster.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -29,6 +36,7 @@ pub(crate) struct PublicUrls {
     urls: Vec<String>,
     own_ports: SmallSet<u16>,
     page_ports: SmallSet<u16>,
+    page_origins: VecDeque<String>,
 }
 
 /// Where a client is.
@@ -76,13 +84,20 @@ impl PublicUrls {
         }
     }
 
-    /// Adds the page ports that the node at `addr` has announced. That node may be gone.
+    /// Adds the page origin and the page ports that the node at `addr` has announced. That node may be gone.
     pub(crate) fn handle_announcement(
         &mut self,
         addr: SocketAddr,
         announced: &Announcement,
         own_addr: SocketAddr,
     ) {
+        if let Some(url) = announced.url.as_deref().filter(|url| loopback_port(url).is_none()) {
+            let origin = origin_of(url);
+            if !self.is_public_origin(&origin) {
+                self.page_origins.push_front(origin);
+                self.page_origins.truncate(MAX_PAGE_ORIGINS);
+            }
+        }
         let is_same_machine = self.is_one_machine || share_a_machine(addr, own_addr);
         let local_url = announced.local_url.as_ref().filter(|_| is_same_machine);
         let ports = announced.url.iter().chain(local_url).filter_map(|url| loopback_port(url));
@@ -136,6 +151,11 @@ impl PublicUrls {
         self.urls.iter().map(String::as_str).filter(|url| loopback_port(url).is_none())
     }
 
+    /// Returns whether this is the origin of a member's public URL. That member may be dead.
+    pub(crate) fn is_public_origin(&self, origin: &str) -> bool {
+        self.page_origins.iter().any(|known| known == origin)
+    }
+
     /// Returns whether a node on this machine has served a page of this origin. That node may be dead.
     pub(crate) fn is_page_of_peer(&self, origin: &str) -> bool {
         loopback_port(origin).is_some_and(|port| {
@@ -164,6 +184,12 @@ impl PublicUrls {
 fn share_a_machine(one: SocketAddr, other: SocketAddr) -> bool {
     let [one, other] = [one, other].map(|addr| addr.ip().to_canonical());
     one == other || one.is_loopback() && other.is_loopback()
+}
+
+/// Returns a URL without a path as browsers write it in `Origin`.
+fn origin_of(url: &str) -> String {
+    let default_port = if url.starts_with("https:") { ":443" } else { ":80" };
+    url.strip_suffix(default_port).unwrap_or(url).to_ascii_lowercase()
 }
 
 /// Returns the port of a URL without a path, or of a host with a port, if the host is the loopback.

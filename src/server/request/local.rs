@@ -1,4 +1,4 @@
-//! Recognizes clients on the node's own machine, which may use all of its nodes without a setting.
+//! Recognizes pages of other nodes, and clients on the node's own machine. Both may use all nodes without a setting.
 
 use http::{Extensions, HeaderMap, Version, header, request::Parts};
 
@@ -9,21 +9,23 @@ use crate::{hub::Hub, proto::ClientLocation, server::Parameters};
 const FORWARDED: [&str; 5] =
     ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
 
-/// Marks a request of a page that another node on this machine has served.
+/// Marks a request of a page that another node has served.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::server) struct PageOfPeer;
 
 impl PageOfPeer {
-    /// Marks the request if its page was served by another node on this machine, and it has not passed a proxy.
+    /// Marks the request if its page comes from a member's public URL. A page from a loopback port of a member counts
+    /// only if the request has not passed a proxy.
     pub(in crate::server) fn mark(request: &mut Parts, hub: &Hub) {
         let Some(Ok(origin)) = request.headers.get(header::ORIGIN).map(|value| value.to_str())
         else {
             return;
         };
         let urls = hub.public_urls().read();
-        if urls.is_page_of_peer(origin)
-            && direct_host(request)
-                .is_some_and(|host| urls.location(host) != ClientLocation::Remote)
+        if urls.is_public_origin(origin)
+            || urls.is_page_of_peer(origin)
+                && direct_host(request)
+                    .is_some_and(|host| urls.location(host) != ClientLocation::Remote)
         {
             request.extensions.insert(Self);
         }
