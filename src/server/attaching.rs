@@ -9,11 +9,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use tracing::Span;
 use uuid::Uuid;
 
-use super::{Feed, Negotiation, presence};
+use super::{Body, Feed, Negotiation, http::responses, presence};
 use crate::{
     base::{Tasks, clock, logging::debug},
     hub::{AccessPermit, Application, Call, GuardedConnection, Hub, connection::Transport},
@@ -66,7 +67,7 @@ impl Feed {
         }
         let position = negotiation.position.as_ref().map(Bookmark::path_part);
         if let Some(position) = &position {
-            catch_up_with(hub, tasks, position).await;
+            catch_up_with_links(hub, tasks, position).await;
         }
         let path = permit.topic();
         let new_id = negotiation.new_session_id.unwrap_or_else(SessionId::random);
@@ -230,16 +231,33 @@ pub(super) async fn try_catch_up_for(hub: &Hub, tasks: &Tasks, session: SessionI
     hub.read(is_decided)
 }
 
-/// Waits until this node has everything that the client has received from other nodes. Otherwise
-/// the client would get it again.
-pub(super) async fn catch_up_with(hub: &Hub, tasks: &Tasks, position: &Position) {
-    wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(|core| has_reached(core, position))).await;
+/// Waits until this node has what the client of `session` has `received`, so that it answers with nothing older.
+///
+/// # Errors
+///
+/// The response that lets the client try again, perhaps on another node.
+pub(super) async fn catch_up_with_client(
+    hub: &Hub,
+    session: SessionId,
+    received: &Position,
+) -> Result<(), Response<Body>> {
+    let received = Bookmark::path_part(received);
+    let has_reached = |core: &Core| core.has_reached(session, &received);
+    wait(hub.tasks(), CATCH_UP_TIMEOUT, hub.until_reported(has_reached)).await;
+    if hub.read(has_reached) {
+        return Ok(());
+    }
+    Err(responses::error(StatusCode::SERVICE_UNAVAILABLE, "this node is catching up"))
 }
 
-/// Returns whether this node has applied all operations within `position` whose origin still has a link to it.
-pub(super) fn has_reached(core: &Core, position: &Position) -> bool {
-    let mut coming = position.iter().filter(|&(origin, _)| core.is_linked(origin));
-    coming.all(|(origin, next)| core.replica().applied().get(origin) >= next)
+/// Waits until this node has what a connecting client has received from its linked peers. If that takes too long, the
+/// session resumes earlier, and the client's duplicate filter or its bookmark drops the repeated messages.
+async fn catch_up_with_links(hub: &Hub, tasks: &Tasks, position: &Position) {
+    let has_arrived = |core: &Core| {
+        let mut coming = position.iter().filter(|&(origin, _)| core.is_linked(origin));
+        coming.all(|(origin, next)| core.replica().applied().get(origin) >= next)
+    };
+    wait(tasks, CATCH_UP_TIMEOUT, hub.until_reported(has_arrived)).await;
 }
 
 /// Waits up to `NEWS_TIMEOUT` until this node has applied the operations that it knows to exist.

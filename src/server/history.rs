@@ -14,7 +14,7 @@ use super::{
     request::{history_terms::at_most, negotiation::name},
 };
 use crate::{
-    base::{Tasks, clock},
+    base::clock,
     hub::{AccessPermit, BucketOwner, Denial, HeldPage, Hub, RefusalCause, RefusedClient},
     id::{Principal, SessionId, TopicName},
     proto::{Core, HistoryReader, Page, Position, wire::channels::HEADER},
@@ -50,7 +50,6 @@ pub(super) fn requested_channel(parts: &Parts) -> Option<String> {
 /// The page has up to `at_most` messages of `topic`. `permit` is for the path that the client connects to.
 pub(super) async fn answer(
     hub: &Hub,
-    tasks: &Tasks,
     session: Option<SessionId>,
     (permit, topic): (&AccessPermit, &TopicName),
     before: Option<&Position>,
@@ -58,12 +57,13 @@ pub(super) async fn answer(
 ) -> Response<Body> {
     let page = async {
         let session = session?;
-        let acknowledged = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;
-        // Catch up with the client's position first, or messages between the page and that position
-        // could be missing.
-        attaching::catch_up_with(hub, tasks, &acknowledged).await;
+        let mut received = hub.with(|core, _| acknowledged_by(core, session, topic).cloned())?;
         if let Some(before) = before {
-            attaching::catch_up_with(hub, tasks, before).await;
+            received.merge(before);
+        }
+        // Otherwise messages between the page and the client's position could be missing.
+        if let Err(response) = attaching::catch_up_with_client(hub, session, &received).await {
+            return Some(response);
         }
         let reader = Reader { session, path: permit.topic(), topic, user: permit.principal() };
         if let Err(denial) = reader.check(hub) {

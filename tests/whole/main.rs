@@ -56,11 +56,14 @@ mod licensed;
 mod lines;
 #[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod maps;
+mod meeting;
 mod net;
 #[cfg(all(feature = "client", feature = "live", feature = "sim"))]
 mod ordinary;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod pushes;
+#[cfg(all(feature = "client", feature = "live", feature = "sim"))]
+mod queries;
 mod queues;
 mod reader;
 mod rechecks;

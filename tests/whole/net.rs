@@ -87,6 +87,8 @@ pub(crate) struct Net {
 struct State {
     dice: Dice,
     conditions: NetConditions,
+    /// Longer datagrams are lost.
+    longest_bytes: usize,
     /// How long a link takes for each byte, and when each link has sent what it was given.
     per_byte: Duration,
     free: BTreeMap<(usize, usize), Instant>,
@@ -129,6 +131,7 @@ impl Net {
         let state = State {
             dice,
             conditions,
+            longest_bytes: usize::MAX,
             per_byte: Duration::ZERO,
             free: BTreeMap::new(),
             downlinks: BTreeMap::new(),
@@ -145,6 +148,11 @@ impl Net {
     /// Returns the network card of a machine, for one run of the machine.
     pub(crate) fn card(self: &Arc<Self>, machine: usize) -> Arc<NetworkCard> {
         Arc::new(NetworkCard { net: Arc::clone(self), machine, is_off: Arc::default() })
+    }
+
+    /// Sets the MTU, which includes the headers of IPv4 and UDP.
+    pub(crate) fn set_mtu(&self, bytes: usize) {
+        self.state().longest_bytes = bytes - 28;
     }
 
     pub(crate) fn set_conditions(&self, conditions: NetConditions) {
@@ -229,7 +237,9 @@ impl Net {
         state.trace.add([at, from.machine as u64, ends, datagram.len() as u64]);
         let heard = state.ports.get(&to).into_iter().flatten().filter_map(Weak::upgrade);
         for port in heard.filter(|port| port.machine != from.machine) {
-            if state.cuts.contains(&(from.machine, port.machine)) {
+            if state.cuts.contains(&(from.machine, port.machine))
+                || datagram.len() > state.longest_bytes
+            {
                 continue;
             }
             let free = state.free.entry((from.machine, port.machine)).or_insert(now);

@@ -432,6 +432,14 @@ impl Core {
         }
     }
 
+    /// Returns whether this node may read for the client of `session`, which has `received` these operations.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_reached(&self, session: SessionId, received: &Position) -> bool {
+        let attached =
+            self.replica.session(session).filter(|record| record.presence == Presence::Attached);
+        self.peers.has_reached(received, attached.map(|record| record.claim.node), &self.replica)
+    }
+
     /// Returns whether the client of an attachment has yet to confirm a mark.
     #[cfg(feature = "node")]
     pub(crate) fn is_unconfirmed(&self, key: AttachmentKey, mark: Mark) -> bool {

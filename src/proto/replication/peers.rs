@@ -267,6 +267,29 @@ impl Peers {
         self.live().all(has_all)
     }
 
+    /// Returns whether this node has all that a client has `received`, as far as it can still get that.
+    ///
+    /// A dead node's last operations may be lost, or exist beyond a partition. They do not count if the client is
+    /// connected to a live node, `client_node`, because the client then follows this side.
+    #[cfg(feature = "node")]
+    pub(crate) fn has_reached(
+        &self,
+        received: &Position,
+        client_node: Option<NodeId>,
+        replica: &Replica,
+    ) -> bool {
+        use crate::proto::position::PAST;
+        let is_live_peer = |node| self.liveness.is_live(node) || self.is_linked(node);
+        received.iter().all(|(origin, next)| {
+            let applied = replica.applied().get(origin);
+            if applied >= next || origin == PAST || replica.is_retired(origin) {
+                return true;
+            }
+            let is_lost = !is_live_peer(origin) && self.heard_of(replica).get(origin) <= applied;
+            is_lost && client_node.is_some_and(|node| node == self.own || is_live_peer(node))
+        })
+    }
+
     /// See [`Core::has_handed_over`](crate::proto::Core::has_handed_over).
     pub(crate) fn has_handed_over(&self, view: &Position, replica: &Replica) -> bool {
         let own = replica.applied().get(self.own);

@@ -46,13 +46,14 @@ impl Server {
         let parts = requester.head();
         let own = self.admit_request(negotiation, requester, path, Intent::Read).await?;
         // Without its session, the client may be another user than it believes.
-        self.find_session(negotiation, path).await.ok_or_else(responses::no_session)?;
+        let session =
+            self.find_session(negotiation, path).await.ok_or_else(responses::no_session)?;
         let query = content::read(&parts.headers, body, MAX_MESSAGE_BYTES)?;
         let topic = self.topic_with_query(name, &query).map_err(Denial::from)?;
         let permit = self.application.admit(own.requester(), &topic, Intent::Post).await?;
         if self.hub.gate().channels.has_map(&topic) {
-            history::state::catch_up_with_map(&self.hub, parts, negotiation.position.as_ref())
-                .await?;
+            let position = negotiation.position.as_ref();
+            history::state::catch_up_with_map(&self.hub, session, parts, position).await?;
         }
         let no_session = None;
         let mailbox =

@@ -51,9 +51,7 @@ impl Server {
                 None => path.clone(),
             };
             let (read, before) = ((&permit, &topic), negotiation.position.as_ref());
-            return Ok(
-                history::answer(&self.hub, &self.tasks, session, read, before, at_most).await
-            );
+            return Ok(history::answer(&self.hub, session, read, before, at_most).await);
         }
         if parts.method == Method::GET
             && let Some((load_request, name)) =
@@ -110,12 +108,9 @@ impl Server {
             self.find_session(negotiation, path).await.ok_or_else(history::state::no_session)?;
         let reader = self.admit_reader(Some(session), &permit, name, Intent::Follow).await?;
         if self.hub.gate().channels.has_map(reader.topic()) {
-            history::state::catch_up_with_map(
-                &self.hub,
-                requester.head(),
-                negotiation.position.as_ref(),
-            )
-            .await?;
+            let position = negotiation.position.as_ref();
+            history::state::catch_up_with_map(&self.hub, session, requester.head(), position)
+                .await?;
         }
         let response =
             history::state::answer(&self.hub, session, path, &reader, load_request).await?;

@@ -169,6 +169,9 @@ impl Dispatcher {
     /// Returns the session with a tracking id, whoever it belongs to.
     async fn session(&self, tracking_id: &str) -> Result<SessionRecord, Status> {
         let session: SessionId = tracking_id.parse().map_err(|_| unknown_session())?;
+        if !attaching::try_catch_up_for(&self.hub, &self.tasks, session).await {
+            return Err(Status::unavailable("this node is catching up; try another node"));
+        }
         let find = || self.hub.read(|core| core.replica().session(session).cloned());
         if find().is_none() {
             attaching::catch_up(&self.hub, &self.tasks, session).await;

@@ -16,7 +16,6 @@ use crate::{
         Entry, Page, Position,
         wire::channels::{OlderPage, Outcome, PlannedPage},
     },
-    server::attaching::has_reached,
 };
 
 /// How many bytes the pages of one answer may have, besides one message that is larger than this.
@@ -64,7 +63,7 @@ fn fill(
     let not_subscribed = || Some("the client has not subscribed to this topic".to_owned());
     let record = hub.read(|core| {
         // Otherwise messages between the page and the later ones could be missing.
-        if before.iter().chain(&joined).any(|position| !has_reached(core, position)) {
+        if before.iter().chain(&joined).any(|position| !core.has_reached(session, position)) {
             return Err(Some("this node is catching up".to_owned()));
         }
         let is_admitted = core.is_admitted(session, &topic);

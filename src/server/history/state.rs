@@ -49,6 +49,7 @@ pub(in crate::server) fn asked(parts: &Parts) -> Option<Result<LoadRequest, Resp
 /// The client names its `position`, and the messages that it has seen since.
 pub(in crate::server) async fn catch_up_with_map(
     hub: &Hub,
+    session: SessionId,
     parts: &Parts,
     position: Option<&Position>,
 ) -> Result<(), Response<Body>> {
@@ -58,11 +59,7 @@ pub(in crate::server) async fn catch_up_with_map(
     for id in seen.split(',').filter_map(|id| id.parse().ok()) {
         position.pass(id);
     }
-    attaching::catch_up_with(hub, hub.tasks(), &position).await;
-    if hub.read(|core| attaching::has_reached(core, &position)) {
-        return Ok(());
-    }
-    Err(responses::error(StatusCode::SERVICE_UNAVAILABLE, "this node is catching up with the map"))
+    attaching::catch_up_with_client(hub, session, &position).await
 }
 
 pub(in crate::server) fn no_session() -> Response<Body> {
