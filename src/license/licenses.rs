@@ -667,7 +667,8 @@ mod tests {
     fn a_licence_that_does_not_apply_lets_the_first_node_start_and_says_why() {
         let reason = licenses(&undated(4)).not_in_force(day(99)).unwrap();
         assert_eq!(reason.to_string(), "the licence of Example Ltd begins on 1970-04-11");
-        assert!(licenses.date_warning(day(1)).unwrap().1.contains("clock shows 1970-01-02"));
+        let (_, warning) = licenses(&undated(4)).date_warning(day(1)).unwrap();
+        assert!(warning.contains("clock shows 1970-01-02"), "{warning}");
         let grant = Grant { cluster: Some("other".to_owned()), ..Grant::new("a", 4).unwrap() };
         let mut other = licenses(&vendor().issue(&grant).unwrap());
         assert_eq!(seats(&mut other, &[], 100), 1);

@@ -32,6 +32,10 @@ const OVERLOAD: &str = "overload";
 const STALLED_BY_CATCH_UP: &str = "calls wait for a copy on another node, which is still catching up: \
     look at the network to that node, or stop it";
 
+/// How to let a node take larger snapshots.
+const LARGER_SNAPSHOTS: &str = "raise `Limits::memory_bytes` on all nodes if it is set, or else `Limits::sessions`, \
+    `Limits::total_map_keys` and `Limits::total_map_bytes`, until they fit what the cluster holds";
+
 /// For how long a node may lack what its peers did while they were apart, before it warns.
 const BEHIND_FOR: Duration = Duration::from_secs(10);
 
@@ -172,11 +176,10 @@ fn sentence(near: &NearLimit) -> String {
         ),
         LimitKind::SnapshotIn if near.is_reached() => format!(
             "refused a snapshot of more than {of_mib} MiB from node {peer}, so this node cannot catch \
-             up: raise `Limits::sessions` and `Limits::memory_bytes` to what the other nodes have"
+             up: {LARGER_SNAPSHOTS}"
         ),
         LimitKind::SnapshotIn => format!(
-            "a snapshot from node {peer} takes {mib} of at most {of_mib} MiB: raise \
-             `Limits::sessions` and `Limits::memory_bytes` to what the other nodes have"
+            "a snapshot from node {peer} takes {mib} of at most {of_mib} MiB: {LARGER_SNAPSHOTS}"
         ),
         LimitKind::SnapshotOut => format!(
             "node {peer} does not take over snapshots of {mib} MiB, so it cannot catch up: see its log"
