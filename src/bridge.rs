@@ -108,7 +108,7 @@ pub(crate) struct SocketIoHandles {
 ///   memory. It reads a recreated stream from the beginning.
 /// - A bridge skips a message that is too large, that a filter refuses, or whose NATS subject is full or forbidden.
 /// - A bridge that has paused for a closed topic, or at the limit on topics, retries within 5 s.
-/// - During a partition, both sides run the bridge. Each JetStream message reaches only one side until the partition
+/// - If both sides of a partition work, both run the bridge. Each JetStream message reaches only one side until the partition
 ///   heals.
 ///
 /// # Examples

@@ -261,7 +261,8 @@ impl Node {
     ///
     /// - It has never reached its backplane, or no discovery lookup has succeeded.
     /// - A peer rejects its handshake.
-    /// - Discovery lists other nodes. The node then waits up to a minute for them, unless it is itself a seed.
+    /// - Discovery lists another node. The node then waits up to a minute for it, unless it is itself a seed.
+    /// - Discovery lists several. The node then waits until one answers, unless its store knows the members.
     pub fn service(&self) -> NodeService {
         NodeService::http(Arc::clone(&self.inner.server))
     }

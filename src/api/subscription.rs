@@ -304,7 +304,7 @@ impl Topic {
     /// seconds later.
     ///
     /// Requesting the next message confirms the previous one. After a crash, the messages of about the last 0.4 s may
-    /// be redelivered on another node. During a partition, one subscription reads on each side. When the partition
+    /// be redelivered on another node. If both sides of a partition work, one subscription reads on each. When the partition
     /// heals, the remaining reader skips the messages that the other one handled.
     ///
     /// The first subscription begins at `start`, and every later one where the last reader was. Messages wait for it

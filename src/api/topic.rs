@@ -228,7 +228,7 @@ impl Topic {
     /// - A node that starts from its store first checks for cancellations, which can delay the message by two
     ///   seconds. After a process pause, this check can take five seconds.
     /// - A node can publish the message early if its clock was set ahead between its stop and its start from a store.
-    /// - During a partition, both sides publish the message, and each client gets it once. A cancellation reaches the
+    /// - If both sides of a partition work, both publish the message, and each client gets it once. A cancellation reaches the
     ///   other side only when the partition heals.
     ///
     /// # Errors

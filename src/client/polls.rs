@@ -62,6 +62,10 @@ const BATCH_BYTES: usize = 64 << 10;
 /// The pauses before the client retries a failed post.
 const POST_BACKOFF: Backoff = Backoff::from_millis(50, 1_000);
 
+/// How many polls in a row may get 503 before the connection ends. A balancer may give the next one to a node that
+/// works.
+const REFUSED_POLLS: u32 = 2;
+
 /// The pauses before the next poll if a new session follows another within `RESTART_WITHIN`.
 const RESTART_BACKOFF: Backoff = Backoff::from_millis(100, 2_000);
 const RESTART_WITHIN: Duration = Duration::from_secs(10);
@@ -192,6 +196,7 @@ impl<'a> Polls<'a> {
         let seconds = heartbeat.saturating_sub(1).clamp(1, LONGEST_POLL_SECONDS);
         let within = Duration::from_secs(seconds) + ANSWER_WITHIN;
         let mut restarts = Restarts::default();
+        let mut refused_polls = 0;
         loop {
             let session = self.shared.read(|machine| machine.session_to_continue());
             if let Some(pause) = restarts.pause_before_poll(session, clock::now()) {
@@ -213,6 +218,10 @@ impl<'a> Polls<'a> {
                 Ok(answer) => answer,
                 Err(err) => return ConnectionLoss::Failed(err.into()),
             };
+            refused_polls = if self.may_poll_elsewhere(&answer) { refused_polls + 1 } else { 0 };
+            if (1..=REFUSED_POLLS).contains(&refused_polls) {
+                continue;
+            }
             let mut confirmed = pin!(self.confirmed.notified());
             confirmed.as_mut().enable();
             match self.handle_answer(answer) {
@@ -222,6 +231,14 @@ impl<'a> Polls<'a> {
                 Err(lost) => return lost,
             }
         }
+    }
+
+    /// Returns whether a node has refused a poll of a working connection, without naming a better node.
+    fn may_poll_elsewhere(&self, answer: &HttpResponse) -> bool {
+        answer.status == StatusCode::SERVICE_UNAVAILABLE
+            && answer.is_from_node
+            && answer.drain_target(&self.endpoint.address).is_none()
+            && self.series.lock().is_some()
     }
 
     /// Posts the machine's outgoing frames until a post is refused. Retries after network and server errors, and halves

@@ -107,14 +107,15 @@ async fn a_self_signed_authority_as_the_certificate_of_redis_is_explained() {
     chat.logs("CA:FALSE", Mark::default()).await;
 }
 
-/// Goal: three processes that have only a broker in common form a cluster. They lose no message if the broker
-/// is killed, and notice if a node is killed.
+/// Goal: three processes that have only a broker in common form a cluster. If each may go on alone, they serve
+/// and lose no message while the broker is away. They notice if a node is killed.
 async fn serves_a_cluster(mut broker: Broker, url: &str) {
     let place = Place::new("backplane");
     let started = Stamp::now();
-    let options = ["--backplane", url];
-    let chats = (0..3).map(|_| Chat::join_with(&place, &options));
-    let mut chats = join_all(chats).await;
+    let options = ["--http", "127.0.0.1:0", "--backplane", url];
+    let going_on = ["env".to_owned(), "EXOSPHERE_ALLOW_SPLIT_BRAIN=true".to_owned()];
+    let mut chats = [(); 3].map(|()| Chat::spawn_by(&going_on, &place, &options));
+    join_all(chats.iter_mut().map(Chat::listening)).await;
     for chat in &chats {
         let joined = chat.sees(3, Mark::default()).await.since(started);
         assert!(joined <= limit(JOIN), "{joined:?}");

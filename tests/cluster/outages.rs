@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use exosphere::{Node, StartAt, SubscriptionEvent};
+use exosphere::{Node, PublishError, StartAt, SubscriptionEvent};
 use redis::{AsyncConnectionConfig, aio::MultiplexedConnection, cmd};
 use rustix::process::Signal;
 
@@ -62,7 +62,11 @@ impl Loaded {
             let (topic, counts) = (node.topic("/load").unwrap(), Arc::clone(&counts));
             spawn(async move {
                 for number in 0..u64::MAX {
-                    topic.publish(format!("[{at},{number}]")).await.unwrap();
+                    // All nodes stop while the broker is away.
+                    while let Err(error) = topic.publish(format!("[{at},{number}]")).await {
+                        assert!(matches!(error, PublishError::NotReady), "{error}");
+                        tokio::time::sleep(Duration::from_millis(20)).await;
+                    }
                     counts.lock().unwrap().published[at] += 1;
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

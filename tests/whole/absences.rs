@@ -4,7 +4,7 @@
 //! outlast a session, a journal, an unread message or a tombstone. Its handlers panic, hang or fall behind.
 //! `story.rs` draws the episodes, and `rules.rs` checks the record. Nothing is excused.
 //!
-//! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 22.
+//! `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 28.
 
 mod device;
 mod rules;
@@ -27,7 +27,7 @@ fn nothing_vanishes_and_a_returning_node_does_no_harm() {
     const TEST: &str = "absences::nothing_vanishes_and_a_returning_node_does_no_harm";
     match variable("SEED") {
         Some(seed) => record::run_seed(seed, story::run),
-        None => check_seeds(TEST, 22, story::COUNTED, &[]),
+        None => check_seeds(TEST, 28, story::COUNTED, &[]),
     }
 }
 

@@ -6,8 +6,8 @@
 //! - **honest:** within 30 s, each node reports exactly the members that it lacks, and warns of them. A deploy reports
 //!   none, and once all is well, no warning remains.
 //! - **once:** no call runs after its answer, and no timer fires twice.
-//! - **held:** an old disk begins no job on its own. A last survivor does.
-//! - **minimum:** below a lasting minimum, a node is not ready, and begins nothing after the time to notice.
+//! - **held:** an old disk begins no job on its own. A last survivor does, unless it is a minority.
+//! - **minimum:** in a minority or below a lasting minimum, a node is not ready, and begins nothing after the time to notice.
 //!
 //! The stores are real, so the times of a seed's steps vary a little.
 

@@ -300,10 +300,11 @@ impl MeshTask {
             self.departed_nodes.get_or_insert(node, (now, Departure::Left));
         }
         self.vacated = announcements.vacated;
-        // A member that gossip has lost for a moment may still be shown, so its announcement is kept.
+        // A member that gossip has lost for a moment is still shown, and so is this node while it leaves.
         let previous = std::mem::replace(&mut self.announcements, announcements.by_member);
         for (node, announcement) in previous {
-            if self.live_members.contains_key(&node) || self.peers.has(node) {
+            let is_own = node == self.local.hub.id();
+            if is_own || self.live_members.contains_key(&node) || self.peers.has(node) {
                 self.announcements.get_or_insert(node, announcement);
             }
         }
@@ -586,7 +587,7 @@ impl MeshTask {
             self.departed_nodes.get(&member.id).map_or(Departure::Died, |&(_, departure)| departure)
         });
         for event in &events {
-            self.log_event(event, roster.members().len());
+            self.log_event(event, roster.announced().members().len());
         }
         self.roster_sender.send_replace(roster);
         for event in events {

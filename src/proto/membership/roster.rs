@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc};
 use super::announcement::DatabaseAccess;
 use crate::{
     id::NodeId,
-    proto::{Announcement, MemberState, wire::ProtocolRange},
+    proto::{Announcement, Impediments, MemberState, wire::ProtocolRange},
 };
 
 /// One node of a cluster. Cheap to clone.
@@ -32,7 +32,7 @@ static DEFAULT_ANNOUNCEMENT: Announcement = Announcement {
     local_url: None,
     page_ports: Vec::new(),
     database: DatabaseAccess::Unknown,
-    impediments: crate::proto::Impediments::NONE,
+    impediments: Impediments::NONE,
     moved_to: None,
     catalog: super::catalog::Catalog::EMPTY,
 };
@@ -45,6 +45,7 @@ impl Member {
 
     /// Returns whether the node's announcement has arrived. That takes some moments after the node
     /// is first seen. Applications see a member only from then on.
+    #[cfg(feature = "node")]
     pub(crate) fn has_told(&self) -> bool {
         self.announcement.is_some()
     }
@@ -55,7 +56,7 @@ impl Member {
 
     /// Returns what keeps the node from working, as far as it announces that.
     #[cfg(feature = "node")]
-    pub(crate) fn impediments(&self) -> crate::proto::Impediments {
+    pub(crate) fn impediments(&self) -> Impediments {
         self.announcement().all_impediments()
     }
 
@@ -130,9 +131,17 @@ impl Roster {
         &self.0
     }
 
-    /// Returns the list for applications: without the nodes whose announcement has yet to arrive.
+    /// Returns the list for applications: without the nodes whose announcement has yet to arrive. It also lacks all
+    /// impediments, whose changes an application could not see.
     pub(crate) fn announced(&self) -> Self {
-        Self(self.0.iter().filter(|member| member.has_told()).cloned().collect())
+        let shown = self.0.iter().filter_map(|member| {
+            let mut announcement = Arc::clone(member.announcement.as_ref()?);
+            if announcement.impediments != Impediments::NONE {
+                Arc::make_mut(&mut announcement).impediments = Impediments::NONE;
+            }
+            Some(Member { announcement: Some(announcement), ..*member })
+        });
+        Self(shown.collect())
     }
 
     /// Returns the patterns of the channels that have `part` on a peer whose applications differ from this node's.

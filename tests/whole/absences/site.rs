@@ -40,6 +40,7 @@ pub(super) struct Setup {
     pub(super) is_app: bool,
     /// True if journals keep so little that each node that returns needs a snapshot.
     pub(super) has_short_journals: bool,
+    pub(super) allows_split_brain: bool,
 }
 
 /// The record, as all parts of a run share it.
@@ -73,7 +74,8 @@ impl SharedRecord {
 }
 
 pub(super) fn start(seed: u64, setup: Setup, record: &SharedRecord) -> Cluster {
-    let mut builder = Cluster::builder(seed).nodes(setup.nodes);
+    let mut builder =
+        Cluster::builder(seed).nodes(setup.nodes).allow_split_brain(setup.allows_split_brain);
     if setup.has_short_journals {
         builder = builder.core_limits(|limits| limits.tail.stable_ops = 0);
     }

@@ -35,6 +35,9 @@ const BEYOND_A_TOMBSTONE: Duration = Duration::from_secs(1_300);
 
 #[derive(Clone, Copy, Debug)]
 enum Episode {
+    /// A partition in which the minority stops.
+    Stop(Duration),
+    /// One in which both sides go on.
     Partition(Duration),
     Freeze(Duration),
     BrokenLink(Duration),
@@ -42,7 +45,7 @@ enum Episode {
     Panics,
 }
 
-const EPISODES: [Episode; 11] = [
+const EPISODES: [Episode; 14] = [
     Episode::Partition(Duration::from_secs(15)),
     Episode::Freeze(BEYOND_THE_FENCE),
     Episode::Panics,
@@ -53,6 +56,9 @@ const EPISODES: [Episode; 11] = [
     Episode::BrokenLink(BEYOND_A_MESSAGE),
     Episode::Partition(BEYOND_A_TOMBSTONE),
     Episode::Freeze(BEYOND_A_TOMBSTONE),
+    Episode::Stop(Duration::from_secs(15)),
+    Episode::Stop(BEYOND_A_SESSION),
+    Episode::Stop(BEYOND_A_TOMBSTONE),
     Episode::Partition(BEYOND_A_SESSION),
 ];
 
@@ -71,7 +77,13 @@ pub(super) fn run(seed: u64, mut dice: Dice) {
     let episode = EPISODES[turn];
     // Of two nodes, neither is the majority.
     let nodes = if turn == EPISODES.len() - 1 { 2 } else { 3 };
-    let setup = Setup { nodes, is_app: seed % 2 == 1, has_short_journals: dice.happens(600) };
+    let setup = Setup {
+        nodes,
+        is_app: seed % 2 == 1,
+        has_short_journals: dice.happens(600),
+        allows_split_brain: nodes > 2
+            && matches!(episode, Episode::Partition(_) | Episode::Freeze(_)),
+    };
     let record = SharedRecord::default();
     let cluster = site::start(seed, setup, &record);
     let mut story = Story { dice, setup, cluster, record, devices: Vec::new(), published: 0 };
@@ -84,7 +96,7 @@ pub(super) fn run(seed: u64, mut dice: Dice) {
     let aftermath = story.dice.pick(&[Episode::Backlog, Episode::Panics]);
     for episode in [episode, aftermath] {
         match episode {
-            Episode::Partition(time) => story.partition(time),
+            Episode::Stop(time) | Episode::Partition(time) => story.partition(time),
             Episode::Freeze(time) => story.freeze(time),
             Episode::BrokenLink(time) => story.break_link(time),
             Episode::Backlog => story.fall_behind(),
@@ -233,7 +245,8 @@ impl Story {
         let outcast = self.add_user(Some(lone));
         self.add_user(Some(lone));
         self.shut_out(outcast, others[0]);
-        self.endure(time - 9 * SECOND, &all);
+        let goes_on = self.setup.allows_split_brain || others.len() == 1;
+        self.endure(time - 9 * SECOND, if goes_on { &all } else { &others });
         for user in 0..=self.setup.nodes {
             for _ in 0..4 {
                 self.push(user, HandlerAction::Work(3 * SECOND));

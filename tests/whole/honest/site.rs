@@ -11,7 +11,8 @@ use std::{
 };
 
 use exosphere::{
-    Builder, Discover, Discovery, MessageId, Node, NodeId, StartAt, StoreState, SubscriptionEvent,
+    Builder, Discover, Discovery, MessageId, Node, NodeId, PublishError, StartAt, StoreState,
+    SubscriptionEvent,
     client::Client,
     live::{self, App, Caller, Channel, Data, State, anyone},
 };
@@ -32,6 +33,9 @@ pub(super) const MACHINES: usize = 40;
 
 pub(super) const LINE: &str = "/line/1";
 pub(super) const TIMERS: &str = "/timers";
+
+/// A node in a minority gives no receipt for which a test could wait.
+const STOPPED_NODE_SYNCS_WITHIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(super) struct Site {
@@ -104,7 +108,18 @@ impl Site {
     pub(super) async fn image(&self, machine: usize) -> Image {
         let topic = self.cluster.node(machine).topic("/disks").unwrap();
         loop {
-            let receipt = topic.publish("").await.unwrap();
+            let receipt = match topic.publish("").await {
+                Ok(receipt) => Some(receipt),
+                Err(PublishError::NotReady) => None,
+                Err(error) => panic!("{error}"),
+            };
+            let syncing = async {
+                let Some(receipt) = receipt else {
+                    sleep(STOPPED_NODE_SYNCS_WITHIN).await;
+                    return true;
+                };
+                receipt.durable().await.is_ok()
+            };
             let slowing_time = async {
                 loop {
                     std::thread::sleep(Duration::from_millis(1));
@@ -113,7 +128,7 @@ impl Site {
             };
             let is_synced = tokio::select! {
                 biased;
-                synced = receipt.durable() => synced.is_ok(),
+                is_synced = syncing => is_synced,
                 never = slowing_time => never,
             };
             let disk = self.lock().disks[&machine].clone();

@@ -30,7 +30,10 @@ pub(super) async fn run(mut dice: Dice) -> Site {
     let minimum = if size > 2 && dice.happens(500) { size / 2 + 1 } else { 1 };
     let cluster = Cluster::new(MACHINES, NetConditions::CALM, Dice::new(dice.below(u64::MAX)));
     let mut story = Story { site: Site::new(cluster, minimum), dice, machines: 0, numbers: 0 };
-    story.step("starts", format!("{size} machines, of which {minimum} must run"));
+    story.site.allows_split_brain = story.dice.happens(300);
+    let rule = if story.site.allows_split_brain { "goes on" } else { "stops" };
+    story
+        .step("starts", format!("{size} machines, of which {minimum} must run. A minority {rule}"));
     for _ in 0..size {
         story.add_machine().await;
     }
@@ -129,14 +132,23 @@ impl Story {
         let (few, many) = all.split_at(1 + self.dice.below(all.len() as u64 / 2) as usize);
         let device = self.site.connect(few[0]).await;
         let line = device.subscribe(LINE).await.unwrap();
-        // Without a minimum, both sides would fire it.
-        let timer = if self.site.minimum > 1 { Some(self.set_timer(few[0]).await) } else { None };
+        let has_minority = self.stops_minority(all.len());
+        // Otherwise both sides would fire it.
+        let timer = if self.site.minimum > 1 || has_minority {
+            Some(self.set_timer(few[0]).await)
+        } else {
+            None
+        };
         self.step("splits", format!("{few:?} and {many:?} are split"));
         self.site.cluster.net.split(few, many);
         sleep(NOTICED_WITHIN).await;
 
-        let sides = [few, many].into_iter().filter(|side| side.len() < self.site.minimum);
-        let below = sides.collect::<Vec<_>>().concat();
+        let wins_tie = few.len() == many.len() && self.site.is_ready(few[0]);
+        let (minority, majority) = if wins_tie { (many, few) } else { (few, many) };
+        let stopped = [(minority, has_minority), (majority, false)].into_iter();
+        let stopped = stopped.filter(|(side, stops)| *stops || side.len() < self.site.minimum);
+        let below = Vec::from_iter(stopped.flat_map(|(side, _)| side.iter().copied()));
+        let kind = if self.site.minimum > 1 { "minimum" } else { "minority" };
         for &machine in &below {
             self.step("minimums", format!("{machine} is below the minimum"));
             let id = self.id(machine);
@@ -149,7 +161,7 @@ impl Story {
         let healing = async {
             self.until_missing(few, many).await;
             self.until_missing(many, few).await;
-            let have_warned = |story: &Self| below.iter().all(|&it| story.warns(it, "minimum"));
+            let have_warned = |story: &Self| below.iter().all(|&it| story.warns(it, kind));
             self.until("honest: no warning names the minimum", have_warned).await;
             self.site.lock().below_minimum.clear();
             self.site.cluster.net.heal();
@@ -163,7 +175,7 @@ impl Story {
 
     /// The machines crash one after another, and the last one starts first.
     async fn outlive(&mut self) {
-        let mut stopped = Vec::new();
+        let (mut stopped, is_outnumbered) = (Vec::new(), self.stops_minority(self.running().len()));
         for machine in self.shuffled(self.running()) {
             stopped.push((machine, self.power_off(machine).await));
             sleep(NOTICED_WITHIN).await;
@@ -173,7 +185,8 @@ impl Story {
         self.start(last, image).await;
         if self.site.minimum == 1 {
             let runs = try_until(10 * SECOND, || !self.site.lock().jobs.is_empty()).await;
-            self.check(runs.is_some(), "held: a last survivor does not run the job");
+            let what = format!("held: a last survivor runs the job after {runs:?}");
+            self.check(runs.is_none() == is_outnumbered, what);
         }
         self.until_missing(&[last], &Vec::from_iter(stopped.iter().map(|(it, _)| *it))).await;
         self.start_in_any_order(stopped).await;
@@ -239,7 +252,8 @@ impl Story {
         self.start(stale, old).await;
         let newcomer = if self.dice.happens(400) { Some(self.add_machine().await) } else { None };
         self.until_missing(&self.running(), &others).await;
-        self.until("honest: no warning of held work", |story| story.warns(stale, "held")).await;
+        let warns = |story: &Self| story.warns(stale, "held") || story.warns(stale, "minority");
+        self.until("honest: no warning of held work", warns).await;
         let is_held = self.site.lock().jobs.is_empty();
         self.check(is_held, "held: an old disk runs the job");
         if self.dice.happens(300) {
@@ -362,6 +376,10 @@ impl Story {
 
     fn warns(&self, machine: usize, kind: &str) -> bool {
         self.warnings(machine).iter().any(|(known, _)| known == kind)
+    }
+
+    fn stops_minority(&self, members: usize) -> bool {
+        members > 2 && !self.site.allows_split_brain
     }
 
     fn pick_two(&mut self) -> (usize, usize) {

@@ -32,6 +32,8 @@ pub(super) struct Expectations<'a> {
     pub(super) has_crashed: bool,
     /// True if a pod has crashed, and no other has started for it.
     pub(super) has_lost_pod: bool,
+    /// True if a pod with a wrong clock has started.
+    pub(super) has_wrong_clock: bool,
 }
 
 impl Expectations<'_> {
@@ -113,6 +115,9 @@ impl Expectations<'_> {
         }
         if self.has_lost_pod {
             kinds.remove("missing"); // The run `honest` checks when that ends.
+        }
+        if self.has_wrong_clock {
+            kinds.remove("clock");
         }
         expect("true: the warnings are", kinds, due)
             .map_err(|wrong| format!("{wrong}: {warnings:?}"))

@@ -30,6 +30,7 @@ struct Story {
     published: usize,
     has_crashed: bool,
     has_lost_pod: bool,
+    has_wrong_clock: bool,
     most_ready: Arc<Mutex<usize>>,
     /// What the client of the running cluster has seen.
     seen: Arc<Mutex<Vec<String>>>,
@@ -62,6 +63,7 @@ pub(super) async fn run(mut dice: Dice) -> StepLog {
         published: 0,
         has_crashed: false,
         has_lost_pod: false,
+        has_wrong_clock: false,
         most_ready: Arc::default(),
         seen: Arc::default(),
     };
@@ -136,10 +138,26 @@ impl Story {
     async fn check_nodes(&self) -> Outcome {
         sleep(SECOND).await;
         let most_ready = self.site.pods().len().max(*self.most_ready.lock().unwrap());
-        let Self { ref site, ref account, published, has_crashed, has_lost_pod, .. } = *self;
-        Expectations { site, account, published, most_ready, has_crashed, has_lost_pod }
-            .settle()
-            .await
+        let Self {
+            ref site,
+            ref account,
+            published,
+            has_crashed,
+            has_lost_pod,
+            has_wrong_clock,
+            ..
+        } = *self;
+        Expectations {
+            site,
+            account,
+            published,
+            most_ready,
+            has_crashed,
+            has_lost_pod,
+            has_wrong_clock,
+        }
+        .settle()
+        .await
     }
 
     async fn publish(&mut self, pod: usize) {
@@ -387,6 +405,7 @@ impl Story {
         let refusals = |site: &Site| Some(site.node(old[0])?.licensing()?.refusals);
         let before = refusals(&self.site);
         let clock_error = self.dice.pick(&[0, 0, 120, -120, -3_600, -400 * 86_400]);
+        self.has_wrong_clock |= clock_error != 0;
         let serving = self.site.ready();
         let new = self.site.start(&Template { waits, clock_error, ..self.template.clone() });
         let how = format!("it waits: {waits}; its clock is off by {clock_error} s");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use exosphere::{Close, CloseCode, Principal, sim::Cluster};
+use exosphere::{Close, CloseCode, Principal, PublishError, sim::Cluster};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
@@ -126,8 +126,10 @@ impl Story {
         self.next_message = self.next_message.map(|until| until - time);
     }
 
+    /// Publishes, unless the node has stopped in a minority.
     fn publish(&self, node: usize, topic: &str, text: String) {
-        self.cluster.run(self.cluster.topic(node, topic).unwrap().publish(text)).unwrap();
+        let published = self.cluster.run(self.cluster.topic(node, topic).unwrap().publish(text));
+        assert!(matches!(published, Ok(_) | Err(PublishError::NotReady)), "{published:?}");
     }
 
     /// Lets time pass until all pushes so far have run, or for `longest`.

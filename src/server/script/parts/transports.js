@@ -18,6 +18,8 @@ const SHORT_POST = 1 << 13;
 const SECOND_POST_MS = 4000;
 // After this many POSTs in a row have failed for a temporary cause, the application gets an error.
 const POST_FAILURES = 15;
+// How many polls in a row may get 503 before the connection ends. A balancer may give the next one to a node that works.
+const REFUSED_POLLS = 2;
 // A poll pauses if a new session has followed another within this time, as when a handler ends each at once.
 const RESTART_MS = 10_000;
 const LONGEST_RESTART_PAUSE_MS = 2000;
@@ -202,6 +204,8 @@ class HttpConnection {
   #batchLimit = BATCH_LIMIT;
   #timer = null;
   #scheduler;
+  /** How many polls in a row a node has refused without naming a better one. */
+  #refusedPolls = 0;
   /** Aborts the current poll or event stream. */
   #listening = new AbortController();
   /** True if that request was aborted before its answer. The node then begins a new series. */
@@ -352,6 +356,9 @@ class HttpConnection {
       onPiece: (piece) => (frames += this.#read(piece, transport === "sse")),
     });
     this.#partialLine = "";
+    const mayPollElsewhere = isNextPoll && answer.status === 503 && answer.isFromNode && !answer.endsConnection;
+    this.#refusedPolls = mayPollElsewhere ? this.#refusedPolls + 1 : 0;
+    if (mayPollElsewhere && this.#refusedPolls <= REFUSED_POLLS) return null;
     if (!answer.ok || this.#isClosed) return answer;
     if (frames === 0 && (answer.status === 200 || this.#series === null))
       return { why: "the answer is not from a node" };
