@@ -339,9 +339,6 @@ impl Mesh {
         let discovery = discovery(&hub, &address, discoveries, &gossip, config.network);
         beacon::start(id, &keys, interfaces, &endpoint_settings.tap, &discovery);
         begin_search(&hub, !sources.is_empty(), backplane.is_some(), config.min_nodes);
-        if config.allows_split_brain {
-            hub.join_status().allow_minority();
-        }
         seeds::start(seeds::system, sources, &discovery);
         let backplane = Mutex::new(
             backplane.map(|backplane| backplane.start(discovery.clone(), &runtime.handle)),

@@ -126,16 +126,20 @@ impl Hub {
     ///
     /// Dropping the future changes nothing.
     pub(crate) async fn until_admitting(&self, patience: Duration) -> Option<String> {
-        if !self.may(Act::Admit) && (!self.has_started() || self.condition.is_new.load(Relaxed)) {
+        let found_by = self.condition.created_at + FINDS_WITHIN;
+        let is_young = || clock::now() < found_by;
+        if !self.may(Act::Admit) && (!self.has_started() || is_young()) {
             // Boxed, because each request has this future.
             Box::pin(async {
                 let has_found = self.until_impediments(|set| {
                     !set.contains(Impediment::Searching) && !set.contains(Impediment::Minority)
                 });
-                let _ =
-                    timeout_at((self.condition.created_at + FINDS_WITHIN).into(), has_found).await;
-                let is_decided =
-                    |set: Impediments| set.allows(Act::Admit) || !set.allows(Act::Serve);
+                let _ = timeout_at(found_by.into(), has_found).await;
+                // While the nodes start together, their count goes up and down.
+                let is_decided = |set: Impediments| {
+                    let lasting = if is_young() { set.without(Impediment::Minority) } else { set };
+                    set.allows(Act::Admit) || !lasting.allows(Act::Serve)
+                };
                 let _ = timeout(patience, self.until_impediments(is_decided)).await;
             })
             .await;
@@ -225,7 +229,7 @@ impl Hub {
 
     /// Reports the status of the search for the cluster to the core. Warns if the node has just given up operations.
     fn report_search(&self) {
-        if self.read(Core::has_members) {
+        if self.read(|core| core.has_members() || core.allows_split_brain()) {
             self.join_status().allow_minority();
         }
         let search = Search {

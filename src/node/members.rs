@@ -71,7 +71,8 @@ impl Node {
     /// Makes all nodes forget a [missing member](Self::missing_members) that will not return. Returns false, and changes
     /// nothing, if `id` names none.
     ///
-    /// It no longer counts for a majority, and no node waits for its store. If the member does return, it joins again.
+    /// It no longer counts for a majority, and no node waits for its store. So if it is only cut off, both sides of the
+    /// partition may then work. If the member does return, it joins again.
     pub fn dismiss_member(&self, id: NodeId) -> bool {
         self.inner.hub.with(|core, now| core.try_dismiss_member(id, now))
     }
@@ -133,7 +134,7 @@ pub(super) fn warnings(
             "this node sees {present} of {total} members, so it serves no client and takes no call, event, write or job: \
              start the missing nodes, or repair the network to them. If they are gone for good, start new nodes, dismiss \
              them in the console or with `exosphere dismiss`, or run this node with `EXOSPHERE_ALLOW_SPLIT_BRAIN=true` \
-             (`Builder::allow_split_brain`)"
+             (`Builder::allow_split_brain`). First make sure that they have stopped: otherwise both sides will work"
         )
     });
     let minimum = hub.impediments().contains(Impediment::TooFew).then(|| {

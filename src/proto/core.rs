@@ -451,7 +451,7 @@ impl Core {
         let encoded = Encoded::op(id, &op);
         self.set_now(now);
         self.record_session_effects(self.id, &op, now);
-        self.disk.record_time(PRECISION, &self.calendar, now);
+        self.record_time(PRECISION, now);
         self.disk.record(&encoded);
         let required_copies = self.limits.durability.peers();
         self.peers.announce(id, &op, encoded.len(), required_copies, &self.replica, now);

@@ -11,7 +11,8 @@ const SAID: Event<u64> = Event::new("said");
 const SECOND: Duration = Duration::from_secs(1);
 
 fn start(seed: u64, channel: Channel) -> Cluster {
-    Cluster::builder(seed).mount(App::new().channel("/room", channel)).start().unwrap()
+    let builder = Cluster::builder(seed).mount(App::new().channel("/room", channel));
+    builder.allow_split_brain(true).start().unwrap()
 }
 
 async fn enter(cluster: &Cluster, node: usize) -> (client::Client, client::Channel) {

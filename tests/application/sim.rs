@@ -58,6 +58,13 @@ fn cluster(seed: u64, chat: &Chat) -> Cluster {
     Cluster::builder(seed).route("/chat/{room}", move || chat.clone()).start().unwrap()
 }
 
+/// Returns a cluster in which both sides of a partition go on.
+fn splittable(seed: u64, chat: &Chat) -> Cluster {
+    let chat = chat.clone();
+    let builder = Cluster::builder(seed).route("/chat/{room}", move || chat.clone());
+    builder.allow_split_brain(true).start().unwrap()
+}
+
 fn texts(client: &Client) -> Vec<String> {
     client.received().iter().map(|message| message.as_text().unwrap().to_owned()).collect()
 }
@@ -135,7 +142,7 @@ fn a_push_that_ends_its_session_at_once_is_acknowledged_and_runs_once() {
 fn a_message_published_in_a_partition_arrives_after_it_heals() {
     for seed in 0..30 {
         let chat = Chat::new(seconds(5));
-        let cluster = cluster(seed, &chat);
+        let cluster = splittable(seed, &chat);
         let clients = [0, 1, 2].map(|node| cluster.client(node, ROOM));
         cluster.run_for(seconds(1));
         clients[0].push("hello");
@@ -223,9 +230,7 @@ fn a_client_gets_missed_messages_on_another_node() {
 
 #[test]
 fn only_the_sessions_of_the_smaller_side_expire_when_a_split_brain_lasts_too_long() {
-    let chat = Chat::default();
-    let builder = Cluster::builder(3).route("/chat/{room}", move || chat.clone());
-    let cluster = builder.allow_split_brain(true).start().unwrap();
+    let cluster = splittable(3, &Chat::default());
     let (ana, bob) = (cluster.client(0, ROOM), cluster.client(1, ROOM));
     cluster.run_for(seconds(1));
     cluster.partition(0, 1);
@@ -327,7 +332,8 @@ fn a_handler_learns_that_the_node_of_a_client_died() {
     for seed in 0..20 {
         let comings = Comings::default();
         let handler = comings.clone();
-        let cluster = Cluster::builder(seed).route(ROOM, move || handler.clone()).start().unwrap();
+        let builder = Cluster::builder(seed).route(ROOM, move || handler.clone());
+        let cluster = builder.allow_split_brain(true).start().unwrap();
         let (ana, bob) = (cluster.client(0, ROOM), cluster.client(1, ROOM));
         cluster.run_for(seconds(1));
         cluster.partition(0, 1);

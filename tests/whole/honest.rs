@@ -28,7 +28,9 @@ const COUNTED: &[&str] =
 #[ignore = "full tier: slow"]
 fn nodes_report_what_is_so_and_no_store_repeats_work() {
     match variable("SEED") {
-        Some(seed) => simulate(seed, story::run).lock().log.conclude(),
+        Some(seed) => {
+            simulate(seed, async |dice| story::run(seed, dice).await).lock().log.conclude()
+        }
         None => check_seeds(TEST, 6, COUNTED, &[]),
     }
 }

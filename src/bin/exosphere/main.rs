@@ -159,7 +159,7 @@ enum Command {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         per_second: Option<u32>,
     },
-    /// Dismisses a missing member that will not return.
+    /// Dismisses a missing member that has stopped for good. If it is only cut off, both sides may then work.
     Dismiss {
         /// The member's id, its first eight characters, or its address.
         member: String,

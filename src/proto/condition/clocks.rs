@@ -100,6 +100,11 @@ impl Clocks {
         wrong.collect()
     }
 
+    /// Returns the clock on which most nodes agree, if they do.
+    pub(in crate::proto) fn agreed(&self, now: Instant) -> Option<&Calendar> {
+        Some(&self.agreed).filter(|agreed| agreed.at(now).is_some())
+    }
+
     /// Returns whether a live peer has sent a tick.
     pub(in crate::proto) fn has_heard_peer(&self) -> bool {
         !self.peers.is_empty()

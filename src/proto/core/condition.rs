@@ -20,6 +20,9 @@ use crate::{
 impl Core {
     /// Sets or ends an impediment that only the driver knows of, such as a missing seat.
     pub fn set_impediment(&mut self, impediment: Impediment, holds: bool, now: Instant) {
+        if impediment == Impediment::Draining && holds {
+            self.members.records.handle_drain();
+        }
         self.condition.report(impediment, holds);
         self.refresh_condition(now);
     }
@@ -219,9 +222,23 @@ impl Core {
         }
     }
 
-    /// Notes a peer's time of day, unless its tick may have waited through a pause of this node.
+    /// Queues a tick for the store, unless the last one is at most `pause` old. If this node's clock is wrong, the tick
+    /// has the peers' time. Otherwise a correction before the next start would count as time that has passed.
+    #[inline]
+    pub(super) fn record_time(&mut self, pause: Duration, now: Instant) {
+        let is_wrong = self.condition.current().contains(Impediment::WrongClock);
+        let agreed = self.condition.clocks.agreed(now).filter(|_| is_wrong);
+        self.disk.record_time(pause, agreed.unwrap_or(&self.calendar), now);
+    }
+
+    /// Notes a peer's time of day, unless its tick may have waited through a pause of this node. A delay that would
+    /// explain a difference to this node's clock counts as its cause.
     pub(super) fn handle_peer_clock(&mut self, peer: NodeId, tick: Tick, now: Instant) {
         let today = tick.today.filter(|_| self.condition.sync.stale_until(now).is_none());
+        // Nodes agree on how long the cluster has run, so that limits the tick's time on the way.
+        let delay = self.disk.uptime.for_peer(now).total.saturating_sub(tick.total);
+        let own = self.calendar.at(now);
+        let today = today.map(|sent| own.unwrap_or(sent).clamp(sent, sent.saturating_add(delay)));
         self.condition.clocks.handle_peer(peer, today, now);
         self.refresh_condition(now);
     }

@@ -114,7 +114,7 @@ impl Core {
     pub fn handle_checkpointed(&mut self, bytes: u64, now: Instant) {
         self.disk.handle_checkpointed(bytes);
         // A checkpoint has no time of day, from which its keys could age.
-        self.disk.record_time(Duration::ZERO, &self.calendar, now);
+        self.record_time(Duration::ZERO, now);
         self.handle_disk_changed(now);
     }
 
@@ -147,7 +147,7 @@ impl Core {
     /// Queues all acknowledgements of sessions for the disk at once, as this node may be about to stop.
     pub fn flush_progress(&mut self, now: Instant) {
         self.finish_restorations(now);
-        self.disk.record_time(Duration::ZERO, &self.calendar, now);
+        self.record_time(Duration::ZERO, now);
         self.disk.record_progress(&self.replica, true, self.limits.steps_at_once(), now);
     }
 
@@ -551,6 +551,26 @@ mod tests {
         let core = disk.load(2, now);
         let due = core.view().scheduled_after("").next().unwrap().due;
         assert_eq!((due - now).as_secs(), 20 * 60);
+    }
+
+    #[test]
+    fn setting_a_clock_right_between_two_runs_makes_no_timer_early() {
+        const MINUTE: Duration = Duration::from_secs(60);
+        let (now, mut disk) = (start(), Disk::default());
+        let mut core = node(&mut disk, now);
+        core.set_calendar(MINUTE, now);
+        core.publish_later((&topic(), "end"), &"m".into(), 60 * MINUTE, None, now).unwrap();
+        for peer in [7, 8].map(NodeId::from_bits) {
+            core.handle_live(peer, now);
+            let tick = crate::proto::Tick { today: Some(600 * MINUTE), ..Default::default() };
+            core.handle_peer_clock(peer, tick, now);
+        }
+        core.flush_progress(now + MINUTE);
+        disk.store(&mut core, now);
+        disk.loaded_at = 610 * MINUTE;
+        let core = disk.load(2, now);
+        let due = core.view().scheduled_after("").next().unwrap().due;
+        assert_eq!((due - now).as_secs(), 50 * 60);
     }
 
     #[test]

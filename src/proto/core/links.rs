@@ -485,7 +485,7 @@ impl Core {
         self.doubt_if_given_up(id, &op);
         let is_next = self.try_apply_next(id, op, now);
         if is_next {
-            self.disk.record_time(PRECISION, &self.calendar, now);
+            self.record_time(PRECISION, now);
             self.disk.record(&encoded);
             self.peers.tails.push(id, encoded, &self.limits, now);
         }

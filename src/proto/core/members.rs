@@ -25,7 +25,8 @@ impl Core {
     /// Takes the place of the member that has written this node's store. `writers` has the latest writer first.
     pub fn replace_writer(&mut self, writers: &[NodeId], facts: &MemberFacts, now: Instant) {
         self.members.handle_facts(facts, now);
-        let edits = self.members.records.replace_writer(writers, &self.peers.liveness);
+        let may_go_on = self.allows_split_brain();
+        let edits = self.members.records.replace_writer(writers, may_go_on, &self.peers.liveness);
         self.edit_members(edits, now);
         self.check_members(facts, now);
     }
@@ -95,6 +96,11 @@ impl Core {
             (is_removed && now.saturating_duration_since(record.since) < time).then_some(node)
         });
         self.missing_members(now).into_iter().map(|member| member.id).chain(removed).collect()
+    }
+
+    /// Returns whether this node goes on in a minority.
+    pub fn allows_split_brain(&self) -> bool {
+        self.members.rules.allows_split_brain
     }
 
     /// Returns whether there is any record to keep true.

@@ -167,9 +167,9 @@ impl Core {
         let messages_before = self.replica.topics().messages();
         let is_trimming_done = self.try_finish_trimming(&stable, now);
         if self.replica.topics().messages() < messages_before {
-            self.disk.record_time(Duration::ZERO, &self.calendar, now); // What has expired must not come back.
+            self.record_time(Duration::ZERO, now); // What has expired must not come back.
         } else if messages_before > 0 {
-            self.disk.record_time(self.disk.uptime.idle_pause(now), &self.calendar, now);
+            self.record_time(self.disk.uptime.idle_pause(now), now);
         }
         if !is_trimming_done {
             self.sweeps.set(Some(now));

@@ -130,6 +130,7 @@ impl Members {
         let has_met_all = now >= watch.began + LINKS_WITHIN || peers.live().all(|peer| peer.linked);
         let knows_members = has_met_all && !lacks_backlog;
         let mut edits = self.records.mark_dead(liveness);
+        edits.extend(self.records.stop_awaiting());
         if edits.is_empty() && watch.is_admitted && knows_members {
             edits = self.dismiss_displaced(liveness, now);
         }
@@ -222,7 +223,7 @@ impl Members {
         }
     }
 
-    /// Dismisses the last member that a hold awaits, if its machine is back without its store.
+    /// Dismisses this machine's member, if all machines that a hold awaits are back without their stores.
     fn dismiss_displaced(&self, liveness: &Liveness, now: Instant) -> Vec<MemberEdit> {
         let has_waited = self.hold().is_some_and(|hold| hold.has_heard_of_deaths(now));
         let displaced = self.records.displaced(liveness).filter(|_| has_waited);

@@ -46,6 +46,8 @@ pub(crate) struct MemberRecords {
     vacant_since: SmallMap<NodeId, Instant>,
     /// The addresses of this node and of its live peers.
     addrs: SmallMap<NodeId, String>,
+    /// The number of this node's departure, from the start of its drain. Nodes that drain together get the same.
+    own_departure: Option<u64>,
 }
 
 /// What the cluster remembers of one member.
@@ -64,6 +66,9 @@ pub(crate) struct MemberRecord {
     state: Standing,
     /// True once a majority has missed it for so long that it counts no more.
     is_uncounted: bool,
+    /// True if it has left no earlier than the writer of a store. It counts for a node that has met nobody, because its
+    /// own store may be running elsewhere.
+    is_awaited: bool,
     /// Higher for a member that has gone later. A newcomer cannot tell that from when it got the records.
     departure: u64,
 }
@@ -117,6 +122,7 @@ impl MemberRecords {
             met: BTreeSet::new(),
             vacant_since: SmallMap::new(),
             addrs: SmallMap::new(),
+            own_departure: None,
         }
     }
 
@@ -152,10 +158,17 @@ impl MemberRecords {
         self.vacant_since = since.collect();
     }
 
-    /// Takes the place of the first of a store's `writers` that has a record.
+    /// Notes that this node has begun to drain.
+    pub(crate) fn handle_drain(&mut self) {
+        self.own_departure = self.own_departure.or(Some(self.next_departure()));
+    }
+
+    /// Takes the place of the first of a store's `writers` that has a record. Unless a minority `may_go_on`, awaits the
+    /// members that have left together with that writer, if they outnumber it.
     pub(crate) fn replace_writer(
         &mut self,
         writers: &[NodeId],
+        may_go_on: bool,
         liveness: &Liveness,
     ) -> Vec<MemberEdit> {
         let mut gone = writers.iter().filter(|&&writer| liveness.is_lost(writer));
@@ -168,9 +181,21 @@ impl MemberRecords {
             is_pending: true,
             ..writer.record.clone()
         };
-        let edits = vec![MemberEdit::Set(self.own, record.clone()), MemberEdit::Remove(writer.id)];
+        let mut edits =
+            vec![MemberEdit::Set(self.own, record.clone()), MemberEdit::Remove(writer.id)];
+        let companions = Vec::from_iter(self.entries().filter(|other| other.has_left_with(writer)));
+        if companions.len() > 1 && !may_go_on {
+            edits.extend(companions.into_iter().map(|companion| companion.set_awaited(true)));
+        }
         self.own_record = Some(record);
         edits
+    }
+
+    /// Awaits no member any more, once this node has met one.
+    pub(super) fn stop_awaiting(&self) -> Vec<MemberEdit> {
+        let awaited =
+            self.entries().filter(|entry| entry.record.is_awaited && !self.met.is_empty());
+        awaited.map(|entry| entry.set_awaited(false)).collect()
     }
 
     /// Writes the record of this node, which the licence has admitted, or corrects it.
@@ -227,7 +252,9 @@ impl MemberRecords {
     pub(crate) fn mark_left(&self, node: NodeId) -> Option<MemberEdit> {
         let member =
             self.members().find(|member| member.id == node && !member.record.is_pending)?;
-        Some(MemberEdit::Set(node, self.departed(member.record, Standing::Left)))
+        let record = self.departed(member.record, Standing::Left);
+        let departure = self.own_departure.filter(|_| node == self.own).unwrap_or(record.departure);
+        Some(MemberEdit::Set(node, MemberRecord { departure, ..record }))
     }
 
     /// Removes a member that the licence has refused. If it was never admitted, its place stays as it was.
@@ -317,25 +344,30 @@ impl MemberRecords {
                 > one_of_each_place(self.unaccounted(liveness)).count()
     }
 
-    /// Returns the only member that is unaccounted for, if this node runs at its address and has brought back no store.
+    /// Returns the member at whose address this node runs without its store, if the same has become of each member that
+    /// is unaccounted for. Then no store is left to wait for.
     pub(super) fn displaced(&self, liveness: &Liveness) -> Option<NodeId> {
-        let mut unaccounted = one_of_each_place(self.unaccounted(liveness));
-        let member = unaccounted.next()?;
-        let is_displaced = member.record.address == self.own_address() && !self.has_returned();
-        (is_displaced && unaccounted.next().is_none()).then_some(member.id)
+        let is_hopeless =
+            self.unaccounted(liveness).all(|member| self.has_successor(member, liveness));
+        let mut unaccounted = self.unaccounted(liveness);
+        let member = unaccounted.find(|member| member.record.address == self.own_address())?;
+        (is_hopeless && !self.has_returned()).then_some(member.id)
     }
 
     /// Counts the members for a majority. A newcomer at the address of an absent member stands in for that one.
     pub(super) fn headcount(&self, liveness: &Liveness) -> Headcount {
         let mut count = Headcount::default();
+        // This node counts for itself also before its admission, and while it leaves.
+        let own = self.entry(self.own);
         let present = self.members().filter(|member| member.is_at_work(liveness));
-        for member in one_of_each_place(present) {
+        for member in one_of_each_place(own.into_iter().chain(present)) {
             count.add(member.place(), true);
         }
         for _ in self.newcomers(liveness) {
             count.add_newcomer();
         }
-        let absent = self.vacancies(liveness);
+        let own_place = own.map(|own| own.place());
+        let absent = self.vacancies(liveness).filter(|member| Some(member.place()) != own_place);
         let counted = absent
             .filter(|member| !member.record.is_uncounted && !self.has_successor(*member, liveness));
         for member in one_of_each_place(counted) {
@@ -352,9 +384,11 @@ impl MemberRecords {
         now: Instant,
     ) -> Vec<MissingMember> {
         let is_missing = |member: &Entry<'_>| match member.record.state {
-            _ if member.id == self.own => false,
-            Standing::Lost => !self.has_successor(*member, liveness),
-            Standing::Present | Standing::Left => has_waited || self.met.contains(&member.id),
+            _ if member.id == self.own || self.has_successor(*member, liveness) => false,
+            Standing::Lost => true,
+            Standing::Present | Standing::Left => {
+                has_waited || member.record.is_awaited || self.met.contains(&member.id)
+            }
         };
         let missing =
             one_of_each_place(self.vacancies(liveness).filter(is_missing)).map(|member| {
@@ -380,8 +414,11 @@ impl MemberRecords {
 
     /// Returns the record of a member that has gone after all others.
     fn departed(&self, record: &MemberRecord, state: Standing) -> MemberRecord {
-        let last = self.entries().map(|other| other.record.departure).max().unwrap_or(0);
-        MemberRecord { state, departure: last.saturating_add(1), ..record.clone() }
+        MemberRecord { state, departure: self.next_departure(), ..record.clone() }
+    }
+
+    fn next_departure(&self) -> u64 {
+        self.entries().map(|other| other.record.departure).max().unwrap_or(0).saturating_add(1)
     }
 
     /// Returns whether a newcomer runs at a member's address. It takes that member's place once it has caught up.
@@ -433,9 +470,11 @@ impl MemberRecords {
         self.members().filter(|member| liveness.is_lost(member.id))
     }
 
-    /// Returns the members that have not left.
+    /// Returns the members that have not left, or are awaited.
     fn members(&self) -> impl Iterator<Item = Entry<'_>> {
-        self.entries().filter(|entry| entry.record.state != Standing::Left)
+        self.entries().filter(|entry| {
+            entry.record.state != Standing::Left || entry.record.is_awaited && self.met.is_empty()
+        })
     }
 
     fn entry(&self, node: NodeId) -> Option<Entry<'_>> {
@@ -462,6 +501,17 @@ fn one_of_each_place<'a>(
 impl Entry<'_> {
     fn place(&self) -> NodeId {
         self.record.place.unwrap_or(self.id)
+    }
+
+    /// Returns whether this member and `other` have both left, and this one has not gone before the other's drain.
+    fn has_left_with(&self, other: Self) -> bool {
+        [self, &other].iter().all(|entry| entry.record.state == Standing::Left)
+            && self.place() != other.place()
+            && self.record.departure >= other.record.departure
+    }
+
+    fn set_awaited(&self, is_awaited: bool) -> MemberEdit {
+        MemberEdit::Update(self.id, MemberRecord { is_awaited, ..self.record.clone() })
     }
 
     /// Returns whether the member is alive and admitted.

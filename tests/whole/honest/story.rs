@@ -25,12 +25,12 @@ struct Story {
     numbers: u32,
 }
 
-pub(super) async fn run(mut dice: Dice) -> Site {
+pub(super) async fn run(seed: u64, mut dice: Dice) -> Site {
     let size = 2 + dice.below(4) as usize;
     let minimum = if size > 2 && dice.happens(500) { size / 2 + 1 } else { 1 };
     let cluster = Cluster::new(MACHINES, NetConditions::CALM, Dice::new(dice.below(u64::MAX)));
     let mut story = Story { site: Site::new(cluster, minimum), dice, machines: 0, numbers: 0 };
-    story.site.allows_split_brain = story.dice.happens(300);
+    story.site.allows_split_brain = seed.is_multiple_of(3);
     let rule = if story.site.allows_split_brain { "goes on" } else { "stops" };
     story
         .step("starts", format!("{size} machines, of which {minimum} must run. A minority {rule}"));
@@ -207,7 +207,7 @@ impl Story {
         self.start(last, image).await;
     }
 
-    /// All machines are drained at once, and the one that has ended last starts first.
+    /// All machines are drained at once, and the one that has ended last starts first. Of three or more, it waits.
     async fn stop_all(&mut self) {
         self.step("stops", "all machines are drained".to_owned());
         let drain = async |machine| (machine, self.drain(machine).await);
@@ -217,7 +217,15 @@ impl Story {
         self.start(last, image).await;
         sleep(NOTICED_WITHIN).await;
         let missing = self.site.cluster.node(last).missing_members();
-        self.check(missing.is_empty(), format!("honest: drained nodes are missing: {missing:?}"));
+        let awaited = if self.stops_minority(stopped.len() + 1) { stopped.len() } else { 0 };
+        self.check(
+            missing.len() == awaited,
+            format!("honest: after the drains, {missing:?} are missing"),
+        );
+        self.check(
+            self.site.is_ready(last) == (awaited == 0 && self.site.minimum == 1),
+            "minimum: a lone store",
+        );
         self.start_in_any_order(stopped).await;
     }
 

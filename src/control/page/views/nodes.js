@@ -129,7 +129,7 @@ function dismiss(id) {
     then: () => (location.hash = "#/nodes"),
     confirm: {
       title: `Dismiss node ${short(id)}?`,
-      says: ["The cluster stops warning of this node, and no longer waits for its store.", "If the node does come back, it joins again."],
+      says: ["The cluster stops warning of this node, and no longer waits for its store.", "Make sure that it has stopped: if it is only cut off, both sides may then work. If the node does come back, it joins again."],
       action: "Dismiss this node",
       done: `Node ${short(id)} is dismissed`,
     },

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{snapshots::parts_of, *};
-use crate::proto::{Act, Impediment, LeaseState, MemberFacts, MemberRules, Push, Search};
+use crate::proto::{Act, Impediment, LeaseState, MemberFacts, MemberRules, Push, Search, Tick};
 
 pub(super) const STEP: Duration = Duration::from_millis(250);
 const SECOND: Duration = Duration::from_secs(1);
@@ -259,6 +259,75 @@ fn a_second_power_cut_leaves_no_member_missing() {
             .values()
             .all(|core| core.may(Act::Fire, nodes.now) && core.headcount() == (3, 3))
     );
+}
+
+#[test]
+fn a_minority_that_leaves_stays_stopped() {
+    let mut minority = Nodes::members(1..=3).split_off(&[3]);
+    let now = minority.now;
+    minority.get(3).mark_member_left(NodeId::from_bits(3), now);
+    assert_eq!(minority.stopped(), [3]);
+}
+
+#[test]
+fn no_store_of_nodes_that_have_drained_together_goes_on_alone() {
+    let mut nodes = Nodes::members(1..=3);
+    for id in 1..=3 {
+        nodes.set_impediment(id, Impediment::Draining, true);
+    }
+    for id in 1..=3 {
+        let now = nodes.now;
+        nodes.get(id).mark_member_left(NodeId::from_bits(id), now);
+        nodes.settle();
+    }
+    let stores = [1, 2, 3].map(|id| nodes.store(id));
+    for (id, mut store) in (11..).zip(stores.clone()) {
+        for id in [id, id + 10] {
+            nodes.cores.clear();
+            nodes.start_from(id, store);
+            nodes.pass_as_members(5 * SECOND);
+            assert_eq!((nodes.stopped(), nodes.missing()[0].len()), (vec![id], 2));
+            store = nodes.store(id);
+        }
+    }
+    nodes.start_from(31, stores[0].clone());
+    nodes.pass_as_members(5 * SECOND);
+    assert_eq!(nodes.missing(), [[""; 0]; 2]);
+    assert!(nodes.cores.values().all(|core| core.may(Act::Fire, nodes.now)));
+}
+
+#[test]
+fn machines_that_return_with_empty_disks_take_their_places() {
+    let mut nodes = Nodes::members(1..=3);
+    let store = nodes.store(3);
+    nodes.cores.clear();
+    nodes.start_from(13, store);
+    nodes.start(11);
+    nodes.start(12);
+    nodes.pass_as_members(5 * SECOND);
+    assert_eq!(nodes.missing(), [[""; 0]; 3]);
+    nodes.pass_as_members(7 * SECOND);
+    assert!(nodes.cores.values().all(|core| core.may(Act::Fire, nodes.now)));
+    assert!(nodes.cores.values().all(|core| core.headcount() == (3, 3)));
+}
+
+#[test]
+fn a_tick_that_comes_late_shows_no_wrong_clock() {
+    let mut nodes = Nodes::members(1..=2);
+    let began = nodes.now;
+    nodes.get(1).set_calendar(TODAY, began);
+    nodes.pass_as_members(8 * SECOND);
+    let now = nodes.now;
+    let core = nodes.get(1);
+    let tick = Tick { today: Some(TODAY), ..core.disk.uptime.for_peer(now) };
+    let late = Tick { total: tick.total - 8 * SECOND, ..tick };
+    for (tick, is_wrong) in [(late, false), (tick, true)] {
+        core.handle_peer_clock(NodeId::from_bits(2), tick, now);
+        assert_eq!(
+            core.condition.clocks.wrong(core.id, &core.calendar, now).len(),
+            usize::from(is_wrong)
+        );
+    }
 }
 
 #[test]
