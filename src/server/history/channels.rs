@@ -48,8 +48,8 @@ pub(in crate::server) fn fill_pages(
 /// `bytes_left` is the number of bytes that the answer still has room for, and is reduced by the page's size. A page
 /// that is too large for an empty answer is cut to its latest messages. Private ones yield to the others.
 ///
-/// After an error the client asks again: at once for `None`, which means that earlier pages have used up the room, and
-/// after a pause if the error has a text.
+/// After an error the client asks again: at once for `None`, as when earlier pages have used up the room, and after a
+/// pause if the error has a text.
 fn fill(
     hub: &Hub,
     session: SessionId,
@@ -60,7 +60,9 @@ fn fill(
     let PlannedPage { topic, at_most, before, mut outcome } = planned;
     let [before, joined] =
         [&before, &outcome.position].map(|token| Position::parse_token(token.as_ref()?).ok());
-    let not_subscribed = || Some("the client has not subscribed to this topic".to_owned());
+    // A first page meets this if the client has moved since it joined. Its next request lets it in here.
+    let not_subscribed =
+        || before.is_some().then(|| "the client has not subscribed to this topic".to_owned());
     let record = hub.read(|core| {
         // Otherwise messages between the page and the later ones could be missing.
         if before.iter().chain(&joined).any(|position| !core.has_reached(session, position)) {

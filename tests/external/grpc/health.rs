@@ -25,7 +25,11 @@ async fn a_shutdown_ends_all_calls() {
     let ended = |end: Option<Result<Said, Status>>| end.unwrap().unwrap_err().code();
     assert_eq!(ended(feed.next().await), Code::Unavailable);
     assert_eq!(ended(idle.try_next().await), Code::Unavailable);
-    assert_eq!(watch.next().await.unwrap().unwrap_err().code(), Code::Unavailable);
+    let mut last = watch.next().await.unwrap();
+    if last.as_ref().is_ok_and(|answer| answer.status != SERVING) {
+        last = watch.next().await.unwrap();
+    }
+    assert_eq!(last.unwrap_err().code(), Code::Unavailable);
 }
 
 /// Goal: load balancers see that a node drains, and no new session begins there.

@@ -164,7 +164,9 @@ impl Story {
             3 if nodes < 3 => self.add_node().await,
             4 if nodes > 1 => self.drain(machine).await,
             5 if nodes > 1 => {
-                sleep(2 * SECOND).await;
+                // The survivors would be a minority while they count an earlier crash.
+                let has_lost = !self.cluster.node(machine).missing_members().is_empty();
+                sleep(SECOND * if has_lost { 65 } else { 2 }).await;
                 self.until_copied().await;
                 self.record().step("crashes", &format!("node {machine} crashes"));
                 self.record().quiet.handle_crash(machine, self.cluster.node(machine).id());
