@@ -24,9 +24,18 @@ use super::{
     check_seeds,
     cluster::{Cluster, until},
     dice::Dice,
+    excuses::{Ceilings, Excuse},
     net::NetConditions,
     now, simulate, simulate_isolated, spawn, variable,
 };
+
+/// How many nodes' warnings each excuse may cover in 100 seeds.
+const CEILINGS: Ceilings = &[
+    (Excuse::NodeDied, 200),
+    (Excuse::CutOff, 150),
+    (Excuse::GoodbyeLost, 10),
+    (Excuse::TooFewNodes, 10),
+];
 
 #[test]
 #[ignore = "full tier: slow"]
@@ -36,7 +45,7 @@ fn ready_age_and_gap_hold_through_any_deploys() {
             "deploys::ready_age_and_gap_hold_through_any_deploys",
             6,
             &["replaced", "received", "streams", "pushes"],
-            &[],
+            CEILINGS,
         );
     };
     simulate(seed, story::run).lock().unwrap().conclude();

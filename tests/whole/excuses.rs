@@ -10,10 +10,12 @@ use crate::EXCUSED_PREFIX;
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Excuse {
     /// A push or a message is repeated, because its node died before a peer knew what it had handled or delivered.
+    /// Or a node warns of that death.
     NodeDied,
     /// A message is lost, because only a killed node had it.
     OnlyCopyLost,
     /// A send or a message is repeated, because its client was at a node while that node was cut off.
+    /// Or a node warns of that cut.
     CutOff,
     /// A new session gets a gap, because its position is from a node that is dead or cut off.
     UnreachablePosition,
@@ -41,6 +43,10 @@ pub(crate) enum Excuse {
     SignedOut,
     /// A list that was restored without an epoch shows a mix of versions: see `channels/board.rs`.
     VersionReused,
+    /// A node warns of a drained peer's death, because a link that loses datagrams has lost its goodbye.
+    GoodbyeLost,
+    /// A node warns that the cluster has fewer nodes than its `min_nodes`.
+    TooFewNodes,
 }
 
 /// The excuses of one run, each with how much it may cover in 100 seeds. Any other excuse may cover nothing.

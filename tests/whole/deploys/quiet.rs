@@ -10,6 +10,7 @@
 //! | fewer nodes than `min_nodes` | `alone`, if it advises changing one of the two | while that is so, and not at once |
 //!
 //! All nodes have one secret and open ports. So no warning may advise checking the secret or UDP, whatever its excuse.
+//! An excuse counts once for each node that it covers warnings of, and each fault.
 
 use std::{
     io,
@@ -25,6 +26,7 @@ use tracing_subscriber::{EnvFilter, filter::filter_fn, fmt, prelude::*};
 use super::rules::Record;
 use crate::{
     cluster::{Cluster, addr},
+    excuses::{Excuse, ExcuseCounts},
     faults::{Fault, FaultKind, FaultLog},
     now, spawn,
 };
@@ -52,6 +54,7 @@ pub(super) struct WarningRule {
     goodbyes: Vec<(NodeId, Instant)>,
     /// From when until when the cluster last had fewer than [`MIN_NODES`].
     too_small: Option<(Instant, Instant)>,
+    pub(super) excuses: ExcuseCounts,
 }
 
 impl WarningRule {
@@ -80,24 +83,38 @@ impl WarningRule {
     }
 
     /// Returns what is wrong with a warning, if anything. It has the form of a line of the log.
-    fn judge(&self, warning: &str) -> Option<&'static str> {
+    fn judge(&mut self, warning: &str) -> Option<&'static str> {
         if self.faults.deaths().any(|death| is_logged_by(death.node, warning)) {
             return None; // The test shuts a crashed node down, but a killed process logs nothing.
         }
         if warning.contains("secret") || warning.contains("UDP") {
             return Some("wrong advice");
         }
-        let is_too_small = self.too_small.is_some_and(|(since, until)| {
-            until - since >= TOO_SMALL_FOR && until.elapsed() < NOTICED_WITHIN
-        });
-        let is_lost = |(node, at): &(NodeId, Instant)| {
+        let Some((excuse, cause)) = self.excuse_for(warning) else { return Some("false warning") };
+        let warner = warning.split_once("node{id=").and_then(|(_, rest)| rest.split('}').next());
+        self.excuses.cover(excuse, format!("{warner:?} {cause:?}"));
+        None
+    }
+
+    /// Returns the excuse for a warning, and when its cause began.
+    fn excuse_for(&self, warning: &str) -> Option<(Excuse, Instant)> {
+        if let Some((since, until)) = self.too_small
+            && until - since >= TOO_SMALL_FOR
+            && until.elapsed() < NOTICED_WITHIN
+            && warning.contains("lower `min_nodes`")
+        {
+            return Some((Excuse::TooFewNodes, since));
+        }
+        let is_lost = |(node, at): &&(NodeId, Instant)| {
             let says = |what: &str| warning.ends_with(&format!("{} {what}", node.short()));
             (says("died") || says("was replaced")) && at.elapsed() < NOTICED_WITHIN
         };
-        let is_excused = is_too_small && warning.contains("lower `min_nodes`")
-            || self.goodbyes.iter().any(is_lost)
-            || self.faults.iter().any(|fault| explains(fault, warning));
-        (!is_excused).then_some("false warning")
+        if let Some(&(_, at)) = self.goodbyes.iter().find(is_lost) {
+            return Some((Excuse::GoodbyeLost, at));
+        }
+        let fault = self.faults.iter().find(|fault| explains(fault, warning))?;
+        let is_death = matches!(fault.kind, FaultKind::Kill);
+        Some((if is_death { Excuse::NodeDied } else { Excuse::CutOff }, fault.began_at))
     }
 }
 

@@ -193,6 +193,7 @@ impl Record {
             panic!("\n{}\nbroken: {}", self.steps.join("\n"), self.broken.join("\nbroken: "));
         }
         let counts = self.counts.iter().map(|(what, count)| format!("{what}={count}"));
+        let counts = counts.chain(self.quiet.excuses.counts());
         println!("\n{}{}", crate::SUMMARY_PREFIX, counts.collect::<Vec<_>>().join(" "));
     }
 }
