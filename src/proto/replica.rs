@@ -297,10 +297,12 @@ impl Replica {
 
     /// Records a message as the effect of a push, so that a second run of its handler does not repeat it.
     fn note_effect(&mut self, entry: &Entry) {
-        if let Some(cause) = entry.cause()
-            && let Some(known) = self.known_mut(cause.session)
-        {
+        let Some(cause) = entry.cause() else { return };
+        if let Some(known) = self.known_mut(cause.session) {
             known.inbox.note_entry(cause, entry);
+        } else if self.closed(cause.session).is_some_and(|it| it.by.origin == entry.id().origin) {
+            // The run began before its node closed the session.
+            self.note_handled_later(cause.session, cause.key.clone());
         }
     }
 

@@ -374,13 +374,17 @@ impl Inbox {
 
     /// Returns the keys of the handled pushes, which are remembered after the session is closed. Of each series of
     /// numbered pushes, only the numbers after the last missing one are included.
+    ///
+    /// A push that has begun counts too. Its run goes on, and no inbox is left to keep a second run from repeating its effects.
     pub(in crate::proto) fn handled_keys(&self) -> HandledKeys {
         let runs = self.runs.iter().map(|(run_id, run)| {
             let first = run.missing.last().map_or(1, |missing| missing + 1);
             (*run_id, first..run.next)
         });
         let named = self.named.iter().map(|(_, name)| name);
-        let open: Vec<_> = self.open.iter().map(|push| &push.key).collect();
+        let waiting =
+            self.open.iter().filter(|push| push.runner.is_none() && push.effects.is_empty());
+        let open: Vec<_> = waiting.map(|push| &push.key).collect();
         HandledKeys::new(runs, self.calls.clone(), named, &open)
     }
 
