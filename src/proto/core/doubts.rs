@@ -23,7 +23,7 @@ impl Core {
         let Op::Follows { after } = op else { return };
         let followed = Position::from_iter([(after.origin, after.seq.next())]);
         if id.seq == self.replica.applied().get(id.origin) && !self.replica.knows(&followed) {
-            self.replica.doubts.raise(id.origin, &followed);
+            self.replica.doubts.raise(id.origin, id.seq, &followed);
             self.record_doubt(id.origin, followed);
         }
     }
@@ -50,7 +50,8 @@ impl Core {
         if doubt.missing == Position::new() {
             self.replica.end_doubt(node, now);
         } else {
-            self.replica.doubts.raise(node, &doubt.missing);
+            let next = self.replica.applied().get(node);
+            self.replica.doubts.raise(node, next, &doubt.missing);
         }
     }
 

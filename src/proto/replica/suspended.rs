@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::Replica;
 use crate::{
-    id::{MessageId, NodeId},
+    id::{MessageId, NodeId, PushKey, SessionId},
     proto::{
         Doubt, Op, Position,
         pushing::outcomes::KeptAnswer,
@@ -21,12 +21,18 @@ impl Replica {
     /// handled is in doubt, so its client gets the outcome.
     pub(in crate::proto) fn suspend(&mut self, id: MessageId, op: Op, now: Instant) -> Op {
         match op {
-            Op::Handled { session, key, outcome: Some(outcome) } if self.doubts.has(id.origin) => {
-                self.keep_outcome(session, id, KeptAnswer::new(key.clone(), outcome), now);
+            Op::Handled { session, key, outcome } if self.is_in_doubt(id.origin, session, &key) => {
+                if let Some(outcome) = outcome {
+                    self.keep_outcome(session, id, KeptAnswer::new(key.clone(), outcome), now);
+                }
                 self.doubts.suspend(id, Op::Handled { session, key, outcome: None })
             }
-            op => self.doubts.suspend(id, op),
+            op => op,
         }
+    }
+
+    fn is_in_doubt(&self, node: NodeId, session: SessionId, key: &PushKey) -> bool {
+        self.doubts.concern(node, || self.open_push(session, key).map(|push| push.id))
     }
 
     /// Ends the doubt about the journal of `node`, and applies the operations that were set aside.
@@ -68,7 +74,7 @@ impl Replica {
         let first_new = self.known.get(node);
         // The doubt about a retired node is not passed on, so that restarts cannot prolong it for ever.
         if news.get(node) > first_new {
-            self.doubts.raise(node, &doubt.missing);
+            self.doubts.raise(node, news.get(node), &doubt.missing);
         }
         for (id, op) in doubt.operations(node).filter(|(id, _)| id.seq >= first_new) {
             let op = self.doubts.suspend(id, op);

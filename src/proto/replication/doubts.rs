@@ -4,7 +4,8 @@
 //! again what the dead node had published. Instead, its node records that it [follows](Op::Follows) that message, and
 //! then that the handler has [returned](Op::Handled). If this node has given up waiting for that message, the message may
 //! be lost. So the later `Handled` operations of that journal are *in doubt*: they count as applied, but are set aside.
-//! Their pushes stay open, and run again if their sessions come here.
+//! Their pushes stay open, and run again if their sessions come here. A push that the journal has accepted after its last
+//! such dependency is not in doubt, because a run records each message that it relies on.
 //!
 //! A doubt ends if the missing operations arrive after all, or their nodes are forgotten. It also ends if the doubted node
 //! is alive and lacks them too. That node only passed on a dependency, so its handlers did not rely on it.
@@ -26,9 +27,11 @@ const MAX_DOUBTED: usize = 4_096;
 pub(in crate::proto) struct Doubts(SmallMap<NodeId, Doubt>);
 
 impl Doubts {
-    /// Doubts the next operations of `node`, which follow those in `missing`.
-    pub(in crate::proto) fn raise(&mut self, node: NodeId, missing: &Position) {
-        self.0.get_or_insert_default(node).missing.merge(missing);
+    /// Doubts the operations of `node` from `next` on, which follow those in `missing`.
+    pub(in crate::proto) fn raise(&mut self, node: NodeId, next: Seq, missing: &Position) {
+        let doubt = self.0.get_or_insert_default(node);
+        doubt.missing.merge(missing);
+        doubt.raised_at = next;
     }
 
     /// Returns the operation to apply in place of `op`: [`Op::Unknown`] if `op` is set aside, or else `op` itself.
@@ -56,8 +59,16 @@ impl Doubts {
         }
     }
 
-    pub(in crate::proto) fn has(&self, node: NodeId) -> bool {
-        self.0.contains_key(&node)
+    /// Returns whether the run of a push on `node` may have relied on a missing operation. `accepted_by` returns the push's
+    /// operation, if it is open.
+    pub(in crate::proto) fn concern(
+        &self,
+        node: NodeId,
+        accepted_by: impl FnOnce() -> Option<MessageId>,
+    ) -> bool {
+        self.0.get(&node).is_some_and(|doubt| {
+            accepted_by().is_none_or(|id| id.origin != node || id.seq < doubt.raised_at)
+        })
     }
 
     /// Returns each doubted node, and the operations that this node has given up on.
@@ -83,11 +94,14 @@ pub struct Doubt {
     pub(in crate::proto) missing: Position,
     /// The journal's `Handled` operations since then.
     handled: Vec<(Seq, SessionId, PushKey)>,
+    /// From here on, the journal has no further dependency that is missing.
+    #[serde(skip)]
+    raised_at: Seq,
 }
 
 impl Doubt {
     pub(in crate::proto) fn new(missing: Position) -> Self {
-        Self { missing, handled: Vec::new() }
+        Self { missing, ..Self::default() }
     }
 
     /// Returns how much memory the contents take, in bytes.

@@ -40,8 +40,9 @@ fn a_doubt_that_a_live_peer_has_ended_does_not_return() {
 #[test]
 fn a_doubt_outlasts_restarts_until_the_missing_operation_arrives() {
     let mut node = Node::in_doubt();
-    assert_eq!(node.open_calls_across_restarts(), [1; 4]);
+    assert_eq!(node.open_calls_across_restarts(), [2; 4]);
     node.receive_handled_call(2);
+    node.receive_handled_call(3);
     assert_eq!(node.open_calls(), 2);
     node.receive(ABSENT, Op::Unknown);
     assert_eq!(node.open_calls_across_restarts(), [0; 4]);
@@ -124,13 +125,16 @@ impl Node {
         node
     }
 
-    /// Returns a node that has given up on an operation of `ABSENT`, behind which `OWNER` has handled a call.
+    /// Returns a node that has given up on an operation of `ABSENT`, behind which `OWNER` has handled one of two
+    /// earlier calls.
     fn in_doubt() -> Self {
         let mut node = Self::new();
         node.receive_session();
         node.core.handle_live(ABSENT, node.now);
         node.core.handle_dead(ABSENT, node.now);
         node.pass(15);
+        node.receive_push(call(1));
+        node.receive_push(call(2));
         node.receive(OWNER, Op::Follows { after: MessageId::new(ABSENT, Seq::FIRST) });
         node.receive_handled_call(1);
         assert_eq!(node.core.doubted().count(), 1);

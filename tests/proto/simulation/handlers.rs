@@ -139,7 +139,8 @@ impl World {
         if self.rests_on_lost_operations(node, knew) {
             return Some(Excuse::NodeDied);
         }
-        let is_known = self.core(node).replica().known().covers(end);
+        let core = self.core(node);
+        let is_known = core.replica().known().covers(end) && core.doubted().all(|id| id != end);
         self.excuse_for_lacking(node, session, end).filter(|_| !is_known)
     }
 
