@@ -12,11 +12,14 @@
 //! | `LINES=n` | prints this many steps of a failed run; 40 by default |
 
 mod ceilings;
+mod driver;
 mod excuses;
 mod faults;
 mod seeds;
 #[path = "simulation/sim.rs"]
 mod sim;
+#[path = "simulation/stories.rs"]
+mod stories;
 
 use std::{
     env,
@@ -76,21 +79,6 @@ fn every_promise_is_kept_under_random_faults() {
     seen.excused_repeats.check(count as u64, CEILINGS_OF_REPEATS);
     seen.excused_reorderings.check(count as u64, CEILINGS_OF_REORDERINGS);
     seen.excused_losses.check(count as u64, CEILINGS_OF_LOSSES);
-}
-
-#[test]
-fn a_private_message_waits_for_a_recipient_that_leaves_and_joins_again() {
-    run(350).expect("no rule is broken");
-}
-
-#[test]
-fn an_acknowledgement_is_written_just_after_a_late_peer_has_caught_up() {
-    run(772).expect("no rule is broken");
-}
-
-#[test]
-fn a_session_that_rejoined_on_a_node_that_died_is_not_said_to_have_left() {
-    run(1817).expect("no rule is broken");
 }
 
 #[test]

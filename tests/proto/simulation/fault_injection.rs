@@ -157,3 +157,21 @@ impl World {
         }
     }
 }
+
+#[test]
+fn pushes_keep_their_order_while_the_pause_of_their_node_is_prolonged() {
+    let mut world = World::without_faults();
+    let connection = world.clients[0].connection.expect("the client is connected");
+    let node = world.connections[connection].node;
+    let start = world.now;
+    for seconds in [2, 4] {
+        world.nodes[node].paused_until = start + seconds * SECOND;
+        world.push(0, connection);
+        world.run_until(world.now + SECOND / 10).expect("no rule is broken");
+    }
+    world.run_until(start + 5 * SECOND).expect("no rule is broken");
+
+    let pushes = world.truth.pushes.all.values();
+    let accepted = Vec::from_iter(pushes.map(|push| push.accepted[0]));
+    assert!(accepted.len() == 2 && accepted.is_sorted(), "{accepted:?}");
+}

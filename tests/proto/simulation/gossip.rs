@@ -140,3 +140,14 @@ impl World {
         group
     }
 }
+
+#[test]
+fn an_acknowledgement_may_be_written_just_after_a_late_peer_has_caught_up() {
+    let mut world = World::without_faults();
+    let view = world.views.get_mut(&(0, 1)).expect("each pair has a view");
+    (view.since, view.caught_up_at) = (world.now - NEWCOMER_AWAITED_FOR, Some(world.now));
+    world.now += WRITTEN_WITHIN;
+    assert!(world.was_late_newcomer(0, 1));
+    world.now += 1;
+    assert!(!world.was_late_newcomer(0, 1));
+}

@@ -30,7 +30,7 @@ use super::{
     trace::Trace,
     violated,
 };
-use crate::faults::FaultLog;
+use crate::{driver::Driver, faults::FaultLog};
 
 /// A time in microseconds since the start.
 pub(super) type Micros = u64;
@@ -60,6 +60,7 @@ pub(super) enum PlannedEvent {
     Push { connection: usize, key: PushKey },
     Read { connection: usize },
     Start,
+    Thaw { node: usize },
     Think { client: usize },
     Tick,
     Timer { node: usize },
@@ -93,6 +94,8 @@ pub(super) struct Node {
     pub(super) leaving: bool,
     /// Until when the node is paused. It keeps its memory.
     pub(super) paused_until: Micros,
+    /// The events that wait for the end of its pause, in their order.
+    backlog: Vec<PlannedEvent>,
     pub(super) started_at: Micros,
     pub(super) died_at: Option<Micros>,
     pub(super) handlers: BTreeMap<SessionId, HandlerState>,
@@ -179,6 +182,14 @@ impl World {
             world.plan_within(500, PlannedEvent::Think { client });
         }
         world.plan(0, PlannedEvent::Tick);
+        world
+    }
+
+    /// Returns a world whose nodes are linked, and whose clients are connected and do nothing.
+    pub(super) fn without_faults() -> Self {
+        let mut world = Self::new(0, Driver::new().now, Trace::new(None));
+        world.chaos = false;
+        world.run_until(20 * SECOND).expect("no rule is broken");
         world
     }
 
@@ -280,6 +291,7 @@ impl World {
             core,
             leaving: false,
             paused_until: 0,
+            backlog: Vec::new(),
             started_at: self.now,
             died_at: None,
             handlers: BTreeMap::new(),
@@ -386,9 +398,12 @@ impl World {
 
     fn run_event(&mut self, planned_event: PlannedEvent) -> Checked {
         if let Some(node) = self.place_of(&planned_event)
-            && self.nodes[node].paused_until > self.now
+            && (self.nodes[node].paused_until > self.now || !self.nodes[node].backlog.is_empty())
         {
-            self.plan(self.nodes[node].paused_until - self.now, planned_event);
+            if self.nodes[node].backlog.is_empty() {
+                self.plan(0, PlannedEvent::Thaw { node });
+            }
+            self.nodes[node].backlog.push(planned_event);
             return Ok(());
         }
         match planned_event {
@@ -431,10 +446,23 @@ impl World {
                 self.start_node();
                 Ok(())
             }
+            PlannedEvent::Thaw { node } => self.thaw(node),
             PlannedEvent::Think { client } => self.think(client),
             PlannedEvent::Tick => self.tick(),
             PlannedEvent::Timer { node } => self.timer(node),
         }
+    }
+
+    /// Runs the events that have waited for a node, once its pause is over.
+    fn thaw(&mut self, node: usize) -> Checked {
+        if self.nodes[node].paused_until > self.now {
+            self.plan(self.nodes[node].paused_until - self.now, PlannedEvent::Thaw { node });
+            return Ok(());
+        }
+        for planned_event in std::mem::take(&mut self.nodes[node].backlog) {
+            self.run_event(planned_event)?;
+        }
+        Ok(())
     }
 
     fn timer(&mut self, node: usize) -> Checked {
@@ -555,6 +583,7 @@ impl Hash for PlannedEvent {
             | Self::Farewell { node }
             | Self::Listen { node }
             | Self::Pump { node }
+            | Self::Thaw { node }
             | Self::Timer { node } => node.hash(state),
             Self::Think { client } => client.hash(state),
             Self::Detach { connection }
