@@ -130,6 +130,7 @@ impl Core {
                 continue;
             }
             self.reinstate_origins_in(&view);
+            self.replica.handle_unknown_joins(&view, parts.values());
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
                 self.large.clear_indexes();
                 self.disk.request_checkpoint(); // No journal has the snapshot's content, so a checkpoint is needed.

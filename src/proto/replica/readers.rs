@@ -2,12 +2,13 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use super::{KnownSession, Replica};
+use super::{Change, KnownSession, Replica};
 use crate::{
     id::{MessageId, SessionId},
     proto::{
-        Position, SharedMap, TopicKey, TopicState, Topics, log::topics::Readers,
-        readers::subscriptions::Subscriptions, sessions::audience::Identity,
+        Membership, Position, SharedMap, TopicKey, TopicState, Topics, log::topics::Readers,
+        position::PAST, readers::subscriptions::Subscriptions, sessions::audience::Identity,
+        wire::SnapshotPart,
     },
 };
 
@@ -15,6 +16,44 @@ use crate::{
 const MAX_OWN_SESSIONS: usize = 8;
 
 impl Replica {
+    /// Gives a gap to the members whose joins the sender of a snapshot did not know, if it has dropped messages that they
+    /// lack. This must precede the merge, or they would read the later messages first, and so pass the gap.
+    pub(in crate::proto) fn handle_unknown_joins<'a>(
+        &mut self,
+        view: &Position,
+        parts: impl DoubleEndedIterator<Item = &'a SnapshotPart>,
+    ) {
+        let is_trailing = |part: &&SnapshotPart| {
+            !matches!(
+                part,
+                SnapshotPart::Message { .. }
+                    | SnapshotPart::Session(_)
+                    | SnapshotPart::MapRecord { .. }
+            )
+        };
+        for part in parts.rev().take_while(is_trailing) {
+            let SnapshotPart::Passed { topic, before } = part else { continue };
+            let Some(key) = self.topics.find(topic) else { continue };
+            for (origin, next) in before.iter() {
+                let first = self.applied.get(origin);
+                let misses_some = |member: &Arc<Membership>| {
+                    let first = first.max(member.acknowledged.get(origin));
+                    first < next
+                        && member.lacks(MessageId::new(origin, first))
+                        && !member.is_known_at(view)
+                };
+                let is_named = origin != PAST && !self.is_retired(origin);
+                if is_named
+                    && first < next
+                    && self.topics.get(key).members.values().any(misses_some)
+                {
+                    self.topics.handle_lost(topic, origin, next);
+                    self.changes.push_back(Change::Grew(key));
+                }
+            }
+        }
+    }
+
     /// Returns the position up to which every recipient has the messages of `topic`. Returns `None`
     /// if no session is in it.
     pub fn settled(&self, topic: TopicKey) -> Option<Position> {

@@ -92,13 +92,19 @@ impl Snapshot {
         let mut members = Vec::new();
         let mut logs = Vec::new();
         let mut messages = 0;
+        // The peer may know of joins that make readers of the sessions whose private messages are gone here.
+        let may_have_joins = !replica.knows(have);
         for (key, topic) in replica.topics().iter() {
             if members.len() <= key.0 {
                 members.resize_with(key.0 + 1, || None);
             }
             let name = &topic.name;
             members[key.0] = Some(Members { topic: name.clone(), members: topic.members.freeze() });
-            let lost = Some(topic.log.lost()).filter(|lost| **lost != Position::new()).cloned();
+            let mut lost = topic.log.lost().clone();
+            if let Some(removed) = topic.log.removed().filter(|_| may_have_joins) {
+                lost.merge(&removed.end_for_strangers());
+            }
+            let lost = Some(lost).filter(|lost| *lost != Position::new());
             let lacking = topic.log.aged(now).filter(|(_, entry)| !have.covers(entry.id()));
             let entries: Vec<_> = lacking.map(|(age, entry)| (age, Arc::clone(entry))).collect();
             messages += entries.len();

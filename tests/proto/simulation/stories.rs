@@ -7,13 +7,14 @@ use std::time::Duration;
 use exosphere::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, Budget, CloseReason, Core, CoreLimits, Explanation, Holder, InTopic, Lane,
-        Outcome, Push, Recipients, What,
+        AttachmentKey, Budget, CloseReason, Core, CoreLimits, Explanation, History, Holder,
+        InTopic, Lane, Outcome, Push, Recipients, What,
     },
 };
 
 use crate::driver::{Driver, Wire};
 
+const ALL: Budget = Budget { messages: usize::MAX, bytes: usize::MAX };
 const SESSION: SessionId = SessionId::from_bits(1);
 
 const A: NodeId = NodeId::from_bits(1);
@@ -34,7 +35,7 @@ fn a_private_message_waits_for_a_recipient_that_leaves_and_joins_again() {
     let now = story.0.now;
     story.0.core(A).join(SESSION, &topic(), now).unwrap();
 
-    let batch = story.0.core(A).read(client, Budget { messages: 10, bytes: 10_000 });
+    let batch = story.0.core(A).read(client, ALL);
     let texts = batch.entries.iter().filter_map(|entry| entry.message().as_text());
     assert_eq!(Vec::from_iter(texts), ["before", "between"]);
 }
@@ -78,16 +79,53 @@ fn a_call_that_ran_while_its_session_was_closed_does_not_run_again_after_a_parti
     let client = story.attach(B);
     story.pass(5);
     story.push_call(B, client);
-    let now = story.0.now;
-    for _ in 0..CoreLimits::default().tail.ops.get() {
-        story.0.core(A).publish(&topic(), Recipients::Everyone, "m".into(), now).unwrap();
-    }
-    story.pass(10);
+    story.overflow_journal(A);
 
     story.0.link(A, B);
     story.pass(5);
 
     assert!(story.0.core(B).replica().closed(SESSION).is_some(), "the close waits for no call");
+}
+
+/// The other side has dropped the message before it learns of the join, and its snapshot crosses the join.
+#[test]
+fn a_session_that_joins_in_a_partition_gets_a_gap_for_what_the_other_side_has_dropped() {
+    let mut story = Story::new(&[A, B]);
+    story.0.partition(A, B);
+    let (client, now) = (story.attach(B), story.0.now);
+    story.0.core(B).join(SESSION, &topic(), now).unwrap();
+    story.publish_once(A);
+    story.overflow_journal(A);
+
+    story.0.link(A, B);
+    story.flush(A, B);
+    story.pass(5);
+
+    assert_eq!(story.0.core(B).read(client, ALL).gaps.len(), 1);
+}
+
+#[test]
+fn a_session_that_joins_in_a_partition_gets_a_gap_for_a_private_message_in_a_history() {
+    let mut story = Story::new(&[A, B]);
+    let client = story.attach(B);
+    story.0.partition(A, B);
+    let now = story.0.now;
+    story.0.core(B).join(SESSION, &topic(), now).unwrap();
+    let core = story.0.core(A);
+    core.set_history(
+        vec![("/a".parse().unwrap(), History { messages: 1, ..History::default() })],
+        now,
+    );
+    for to in [Recipients::only([SESSION]), Recipients::Everyone] {
+        core.publish(&topic(), to, "m".into(), now).unwrap();
+    }
+    story.overflow_journal(A);
+
+    story.0.link(A, B);
+    story.flush(A, B);
+    story.pass(5);
+
+    assert_eq!(story.0.core(B).read(client, ALL).gaps.len(), 1);
 }
 
 /// The journal of the call's node waits on `C` for a message of `B`, which `C` gives up.
@@ -165,6 +203,15 @@ impl Story {
         let (cause, now) = (Some(Cause::published("order 17".parse().unwrap())), self.0.now);
         let core = self.0.core(node);
         core.publish_because(&topic(), Recipients::Everyone, "m".into(), cause, now).unwrap()
+    }
+
+    /// Makes a node drop its messages, and write so much that its peers need a snapshot.
+    fn overflow_journal(&mut self, node: NodeId) {
+        let (other, now) = (TopicName::parse("/other").unwrap(), self.0.now);
+        for _ in 0..CoreLimits::default().tail.ops.get() {
+            self.0.core(node).publish(&other, Recipients::Everyone, "m".into(), now).unwrap();
+        }
+        self.pass(10);
     }
 
     /// Delivers all that one node has for another, after the time for which it collects operations.

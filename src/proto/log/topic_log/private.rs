@@ -79,6 +79,11 @@ impl Removed {
         self.end_where(|recipient| recipient.session == session)
     }
 
+    /// Returns the position after the messages for sessions that this node did not know as readers.
+    pub(in crate::proto) fn end_for_strangers(&self) -> Position {
+        self.end_where(|recipient| !recipient.was_member)
+    }
+
     fn add(&mut self, new: Recipient) {
         self.latest.retain(|old| {
             old.session != new.session
