@@ -4,7 +4,7 @@
 //! are up, and when a frame is sent and delivered. Every frame is encoded and decoded on its way.
 //!
 //! `maps.rs`, `restarts.rs`, `search.rs`, `small.rs`, `thresholds.rs`, `tests/limits.rs` and the fuzzer `schedule` share this driver.
-//! The large simulation does not use it, because each end of its links has its own state.
+//! The large simulation uses only its store, because each end of its links has its own state.
 
 #![allow(dead_code, reason = "each test uses a part")]
 
@@ -173,7 +173,7 @@ pub(crate) struct InFlight {
 }
 
 /// A store that loses nothing.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
     checkpoint: Vec<Encoded>,
     records: Vec<Encoded>,

@@ -1,4 +1,5 @@
-//! The excuses of the seeded runs of `Core`s: the cases in which a push may run twice, out of order, or never.
+//! The excuses of the seeded runs of `Core`s: the cases in which a push may run twice, out of order or never, and in which
+//! a message may be missing without a gap.
 //!
 //! An excuse names one fault, and ends with that fault. It rests on what really happened: a node that has only stopped
 //! waiting has no excuse.
@@ -9,7 +10,7 @@ use std::fmt;
 
 use crate::ceilings;
 
-/// A fault that excuses a push.
+/// A fault that excuses a broken rule.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) enum Excuse {
     /// The node that ran or accepted the push has died, before a survivor within reach of the next owner knew the outcome.
@@ -23,22 +24,36 @@ pub(crate) enum Excuse {
     FalseDeath,
     /// A false death has made a push run twice, and one of the runs has handled it. No push waits for the other run.
     SurplusRun,
+    /// A message has died with the last node that had it, and no store has brought it back.
+    OnlyCopyLost,
+    /// The same has happened to the operation that made a session a reader of its topic.
+    JoinLost,
+    /// A wrong clock has dated a message, on a node that had not caught up or by ten minutes from its twin.
+    WrongClock,
 }
 
 impl Excuse {
-    const ALL: [Self; 5] =
-        [Self::NodeDied, Self::AllCopiesCrashed, Self::Fork, Self::FalseDeath, Self::SurplusRun];
+    const ALL: [Self; 8] = [
+        Self::NodeDied,
+        Self::AllCopiesCrashed,
+        Self::Fork,
+        Self::FalseDeath,
+        Self::SurplusRun,
+        Self::OnlyCopyLost,
+        Self::JoinLost,
+        Self::WrongClock,
+    ];
 }
 
-/// The excuses of one run, each with how many pushes it may cover in 100 seeds. Any other excuse may cover nothing.
+/// The excuses of one run, each with how many cases it may cover in 100 seeds. Any other excuse may cover nothing.
 pub(crate) type Ceilings = &'static [(Excuse, u64)];
 
-/// How many pushes each excuse has covered.
+/// How many cases each excuse has covered.
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
 pub(crate) struct ExcuseCounts([u64; Excuse::ALL.len()]);
 
 impl ExcuseCounts {
-    /// Counts one more push that an excuse covers.
+    /// Counts one more case that an excuse covers.
     pub(crate) fn cover(&mut self, excuse: Excuse) {
         self.0[excuse as usize] += 1;
     }

@@ -28,7 +28,9 @@
 mod applications;
 #[path = "restarts/calls.rs"]
 mod calls;
+mod ceilings;
 mod driver;
+mod excuses;
 #[path = "restarts/nodes.rs"]
 mod nodes;
 #[path = "restarts/rules.rs"]
@@ -40,7 +42,11 @@ mod stories;
 use std::{collections::BTreeMap, time::Duration};
 
 use applications::World;
+use excuses::{Ceilings, Excuse, ExcuseCounts};
 use nodes::Plan;
+
+/// How many messages may be missed or repeated in 100 seeds, because a wrong clock has dated them.
+const CEILINGS: Ceilings = &[(Excuse::WrongClock, 1000)];
 
 #[test]
 fn what_is_kept_does_not_depend_on_restarts() {
@@ -50,7 +56,9 @@ fn what_is_kept_does_not_depend_on_restarts() {
         (seed, world.check())
     });
     let mut by_rule = BTreeMap::<_, Vec<_>>::new();
-    for (seed, broken) in results {
+    let (count, mut excused) = (results.len() as u64, ExcuseCounts::default());
+    for (seed, (broken, more)) in results {
+        excused.add(&more);
         for (rule, how) in broken {
             by_rule.entry(rule).or_default().push((seed, how));
         }
@@ -61,7 +69,9 @@ fn what_is_kept_does_not_depend_on_restarts() {
             println!("  seed {seed}, {:?}: {how:.300}", Plan::of(*seed));
         }
     }
+    println!("{count} seeds: {excused:?}");
     assert!(by_rule.is_empty());
+    excused.check(count, CEILINGS);
 }
 
 /// Returns the size of a node's debug text, which shows every collection, and the length of the longest token.
@@ -79,7 +89,7 @@ fn size_after_work(has_restarts: bool) -> (usize, usize) {
         }
         world.work_for(Duration::from_millis(300));
     }
-    assert_eq!(world.check(), BTreeMap::new());
+    assert_eq!(world.check(), Default::default());
     (format!("{:?}", world.nodes.core(0)).len(), world.longest_token)
 }
 

@@ -39,6 +39,18 @@ const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 30), (Excuse::For
 /// How many lost pushes each excuse may cover in 100 seeds.
 const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 500)];
 
+/// How many messages and joins may be lost without a gap in 100 seeds.
+const CEILINGS_OF_SILENCES: Ceilings = &[(Excuse::OnlyCopyLost, 1000), (Excuse::JoinLost, 1000)];
+
+/// How many effects of closed sessions' pushes may be lost in 100 seeds.
+const CEILINGS_OF_LOST_EFFECTS: Ceilings = &[(Excuse::OnlyCopyLost, 1000)];
+
+/// How many effects may arrive after those of later pushes in 100 seeds.
+const CEILINGS_OF_LATE_EFFECTS: Ceilings = &[(Excuse::NodeDied, 1000)];
+
+/// For how many sessions the notice of their end may be missing or repeated in 100 seeds.
+const CEILINGS_OF_NOTICES: Ceilings = &[(Excuse::NodeDied, 1000), (Excuse::Fork, 1000)];
+
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {
     sim::run(seed, Instant::now(), seeds::variable("LINES").unwrap_or(40) as usize)
@@ -75,10 +87,16 @@ fn every_promise_is_kept_under_random_faults() {
     if let Some(failure) = failures.first() {
         panic!("{} of {count} seeds failed, first {failure}", failures.len());
     }
-    assert!(seen.lent > 0 || count < 20, "no message was read from a live topic");
+    let EventCounts { lent, calls, map_writes, loaded, left_alone, late_promises, .. } = seen;
+    let is_too_kind = [lent, calls, map_writes, loaded, left_alone, late_promises].contains(&0);
+    assert!(!is_too_kind || count < 50, "an important event has never happened");
     seen.excused_repeats.check(count as u64, CEILINGS_OF_REPEATS);
     seen.excused_reorderings.check(count as u64, CEILINGS_OF_REORDERINGS);
     seen.excused_losses.check(count as u64, CEILINGS_OF_LOSSES);
+    seen.excused_silences.check(count as u64, CEILINGS_OF_SILENCES);
+    seen.excused_lost_effects.check(count as u64, CEILINGS_OF_LOST_EFFECTS);
+    seen.excused_late_effects.check(count as u64, CEILINGS_OF_LATE_EFFECTS);
+    seen.excused_notices.check(count as u64, CEILINGS_OF_NOTICES);
 }
 
 #[test]

@@ -10,7 +10,10 @@ use exosphere::{
     proto::{CloseReason, HistoryReader, Holder, Older},
 };
 
-use crate::applications::{ALL, Received, World, are_far_apart, number, topic};
+use crate::{
+    applications::{ALL, Received, World, are_far_apart, number, topic},
+    excuses::{Excuse, ExcuseCounts},
+};
 
 /// The rules that are broken, and how.
 type BrokenRules = BTreeMap<&'static str, String>;
@@ -27,34 +30,41 @@ struct Answers {
 }
 
 impl World {
-    /// Lets the cluster come to rest, lets a further node join, and returns the rules that are broken.
-    pub(crate) fn check(&mut self) -> BrokenRules {
+    /// Lets the cluster come to rest, lets a further node join, and returns the rules that are broken, and the excuses.
+    pub(crate) fn check(&mut self) -> (BrokenRules, ExcuseCounts) {
         let mut broken = BrokenRules::new();
+        let mut misdated = BTreeSet::new();
         self.rest(Duration::from_secs(35));
         self.come_back_with_token(0);
-        self.check_readers(&mut broken);
+        self.check_readers(&mut broken, &mut misdated);
         self.start(3);
         self.rest(Duration::from_secs(7));
         let answers: Vec<_> = (0..4).map(|at| self.answers(at)).collect();
         for (at, own) in answers.iter().enumerate() {
-            self.check_history(own, &mut broken);
+            self.check_history(own, &mut broken, &mut misdated);
             // Messages without times have the order in which they arrived.
             if *own != answers[0] && !self.plan.has_untimed_messages {
                 let rule = if at == 3 { "newcomer" } else { "order" };
                 broken.insert(rule, format!("node {at} has {own:?}, and node 0 {:?}", answers[0]));
             }
         }
-        broken
+        let mut excused = ExcuseCounts::default();
+        for _ in misdated {
+            excused.cover(Excuse::WrongClock);
+        }
+        (broken, excused)
     }
 
-    fn check_readers(&self, broken: &mut BrokenRules) {
+    /// Adds the messages to `misdated` for which only a wrong clock keeps a rule from being broken.
+    fn check_readers(&self, broken: &mut BrokenRules, misdated: &mut BTreeSet<u64>) {
         let mut check = |rule, name, got: &Received, from: u64, may_have_gap: bool| {
             // For nodes that are forgotten, a position has only a time.
-            let is_excused = |number| rule == "token" && self.misdated.contains(number);
+            let is_excused = |number: &&u64| rule == "token" && self.misdated.contains(number);
             let had: BTreeSet<_> = got.numbers.iter().collect();
             let due = self.published[name].range(from..).map(|(number, _)| number);
-            let missing: Vec<_> =
-                due.filter(|number| !had.contains(number) && !is_excused(number)).collect();
+            let (excused, missing): (Vec<u64>, Vec<u64>) =
+                due.filter(|number| !had.contains(number)).partition(is_excused);
+            misdated.extend(excused.into_iter().filter(|_| !got.has_gap));
             if if got.has_gap { !may_have_gap } else { !missing.is_empty() } {
                 broken.insert(rule, format!("{missing:?} are missing; gap: {}", got.has_gap));
             }
@@ -97,15 +107,22 @@ impl World {
         }
     }
 
-    fn check_history(&self, answers: &Answers, broken: &mut BrokenRules) {
+    fn check_history(
+        &self,
+        answers: &Answers,
+        broken: &mut BrokenRules,
+        misdated: &mut BTreeSet<u64>,
+    ) {
         let Answers { history, last_value, .. } = answers;
         let published = &self.published["/chat"];
         let places: BTreeMap<_, _> = history.iter().zip(0..).collect();
         // The duplicates of messages with keys take places, too.
         let least = published.len().min(self.plan.history / 2 - 1);
-        let is_again = |(at, number): (usize, &u64)| {
-            places[number] != at && !self.misdated_twins.contains(number)
+        let mut try_excuse = |number: &u64| {
+            misdated.extend(self.misdated_twins.get(number));
+            self.misdated_twins.contains(number)
         };
+        let is_again = |(at, number): (usize, &u64)| places[number] != at && !try_excuse(number);
         let is_repeated = history.iter().enumerate().any(is_again);
         if is_repeated || history.len() < least {
             broken.insert(
@@ -117,9 +134,8 @@ impl World {
             return;
         }
         // Once a limit has removed the first of two twins, the history has the second.
-        let is_moved = |question: &u64| {
-            answers.older == Older::Dropped && self.twins.contains(question)
-                || self.misdated_twins.contains(question)
+        let mut is_moved = |question: &u64| {
+            answers.older == Older::Dropped && self.twins.contains(question) || try_excuse(question)
         };
         for (answer, place) in &places {
             if let Some(question) = published[answer]

@@ -97,10 +97,11 @@ enum Action {
     Withdraw,
     PublishOnce,
     Schedule,
+    WriteMap,
 }
 
 impl Action {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Publish,
         Self::PublishToSome,
         Self::Send,
@@ -116,6 +117,7 @@ impl Action {
         Self::Withdraw,
         Self::PublishOnce,
         Self::Schedule,
+        Self::WriteMap,
     ];
 }
 
@@ -175,10 +177,12 @@ impl World {
             Action::Withdraw => self.withdraw(node, session, &topic),
             Action::PublishOnce => self.publish_once(node, &topic),
             Action::Schedule => self.schedule(node, &topic),
+            Action::WriteMap => self.write_map(node),
             Action::GoAway => {
                 self.clients[client].away_until = self.now + self.dice.between(1, 12) * 1_000_000;
                 if self.dice.chance(300) {
-                    self.clients[client].run = ClientRun::new(&mut self.dice);
+                    self.clients[client].run =
+                        ClientRun::new(&mut self.dice, self.faults.has_channels);
                 }
                 self.disconnect(connection);
                 Ok(())
@@ -366,9 +370,6 @@ impl World {
             format!("client {client} attaches {how} to n{node} as {}, #{number}", short(session))
         });
         self.seen.resumed += u64::from(attached.resumed);
-        if self.truth.closed.contains(&session) {
-            self.truth.revived.insert(session);
-        }
         self.connections.push(Connection {
             node,
             key,
@@ -513,6 +514,13 @@ impl World {
         if self.core(node).replica().applied().covers(at) {
             self.say(|| format!("session {} joins {topic} on n{node}", short(session)));
             self.truth.step((session, topic), (at, stamp), true, before);
+            let known = self.core(node).replica().known().clone();
+            let is_restoring = self.core(node).is_restoring();
+            // A node that restores a snapshot already knows more than its position says.
+            for other in self.alive().into_iter().filter(|_| !is_restoring) {
+                let origin = self.nodes[other].id;
+                self.truth.promise_earlier((session, topic), origin, known.get(origin));
+            }
         }
         self.after(node)
     }
@@ -545,6 +553,7 @@ impl World {
             return Ok(());
         }
         self.truth.closed.insert(session);
+        self.truth.closers.entry(session).or_default().insert(node);
         let now = self.instant();
         if self.dice.chance(500) {
             self.say(|| format!("the client of session {} closes it", short(session)));
@@ -559,6 +568,7 @@ impl World {
         let node = self.dice.pick(&awake).unwrap_or(node);
         self.say(|| format!("n{node} closes session {}", short(session)));
         self.truth.cut_off.insert(session);
+        self.truth.closers.entry(session).or_default().insert(node);
         self.core_mut(node).close(session, CloseReason::Application, now);
         self.after(node)
     }

@@ -2,7 +2,7 @@
 
 use super::{
     Checked,
-    world::{PlannedEvent, SECOND, World},
+    world::{Micros, PlannedEvent, SECOND, World},
 };
 
 /// A fault of a node or a link.
@@ -14,30 +14,32 @@ pub(super) enum FaultKind {
     Leave,
     Partition,
     Pause,
+    PowerCut,
     Reset,
     Slow,
     Suspect,
 }
 
 impl FaultKind {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Crash,
         Self::Cut,
         Self::CutOneWay,
         Self::Leave,
         Self::Partition,
         Self::Pause,
+        Self::PowerCut,
         Self::Reset,
         Self::Slow,
         Self::Suspect,
     ];
 }
 
-/// Minimum number of nodes that a fault leaves alive.
-const FEWEST: usize = 2;
-
 /// Maximum number of nodes at a time.
 const MOST: usize = 5;
+
+/// How long a node takes to leave.
+const LEAVES_WITHIN: Micros = 400_000;
 
 impl World {
     /// Causes a random fault, and plans the next one.
@@ -56,9 +58,15 @@ impl World {
             return Ok(());
         };
         let kind = FaultKind::ALL[kind];
-        let is_last = alive.len() <= FEWEST;
+        let is_last = alive.len() <= if self.faults.nodes == 2 { 1 } else { 2 };
         match kind {
-            FaultKind::Crash if !is_last => return self.crash(a),
+            FaultKind::Crash if !is_last => {
+                self.seen.left_alone += u64::from(alive.len() == 2);
+                return self.crash(a);
+            }
+            FaultKind::PowerCut if self.faults.has_stores => {
+                return alive.into_iter().try_for_each(|node| self.crash(node));
+            }
             FaultKind::Pause => self.pause_node(a),
             FaultKind::Leave if !is_last && self.is_awake(a) => return self.leave_cluster(a),
             FaultKind::Partition => self.partition(&alive),
@@ -76,7 +84,7 @@ impl World {
 
     fn crash(&mut self, node: usize) -> Checked {
         self.say(|| format!("n{node} crashes"));
-        self.plan_successor();
+        self.plan_successor(node);
         self.end_node(node)
     }
 
@@ -106,15 +114,25 @@ impl World {
         // The node waits only for a fixed time. Operations that it has not sent by then are lost, as in a
         // crash.
         self.plan(300_000, PlannedEvent::Farewell { node });
-        self.plan(400_000, PlannedEvent::Depart { node });
-        self.plan_successor();
+        self.plan(LEAVES_WITHIN, PlannedEvent::Depart { node });
+        self.plan_successor(node);
         Ok(())
     }
 
-    fn plan_successor(&mut self) {
-        if self.alive().len() <= MOST {
-            self.plan_within(4_000, PlannedEvent::Start);
+    /// Plans the start of a node in the place of one that is about to end, mostly from its store.
+    fn plan_successor(&mut self, node: usize) {
+        let is_kept = self.faults.has_stores && self.dice.chance(850);
+        let stays_alone = self.faults.nodes == 2
+            && self.alive().len() == 2
+            && !self.faults.has_stores
+            && self.dice.chance(300);
+        if self.nodes[node].disk.is_kept || stays_alone || self.alive().len() > MOST {
+            return;
         }
+        self.nodes[node].disk.is_kept = is_kept;
+        let earliest = if is_kept { LEAVES_WITHIN + 1 } else { 0 };
+        let delay = self.dice.between(earliest, 4 * SECOND);
+        self.plan(delay, PlannedEvent::Start { predecessor: node });
     }
 
     fn partition(&mut self, alive: &[usize]) {
@@ -169,7 +187,7 @@ fn pushes_keep_their_order_while_the_pause_of_their_node_is_prolonged() {
         world.push(0, connection);
         world.run_until(world.now + SECOND / 10).expect("no rule is broken");
     }
-    world.run_until(start + 5 * SECOND).expect("no rule is broken");
+    world.run_until(start + 15 * SECOND).expect("no rule is broken");
 
     let pushes = world.truth.pushes.all.values();
     let accepted = Vec::from_iter(pushes.map(|push| push.accepted[0]));

@@ -24,7 +24,7 @@ pub(super) struct FaultRates {
     /// How long a side of a link waits for more data to write, in milliseconds.
     pub(super) coalesce: u64,
     /// The weights of the faults of nodes and links, in the order of `FaultKind::ALL`.
-    pub(super) fault_weights: [u64; 9],
+    pub(super) fault_weights: [u64; FaultKind::ALL.len()],
     /// Maximum time between two of these faults, in milliseconds.
     pub(super) every: u64,
     /// Maximum duration of a cut, in milliseconds.
@@ -40,11 +40,17 @@ pub(super) struct FaultRates {
     /// Maximum time that a client takes to confirm, in milliseconds.
     pub(super) late: u64,
     /// The weights of what clients do, in the order of `Action::ALL`.
-    pub(super) action_weights: [u64; 15],
+    pub(super) action_weights: [u64; 16],
     /// Of a thousand steps of a handler, how many take long.
     pub(super) slow_handler: u64,
     /// How much of each topic is kept for later readers, if anything is.
     pub(super) history: Option<History>,
+    /// How many nodes start together.
+    pub(super) nodes: usize,
+    /// True if the nodes have stores.
+    pub(super) has_stores: bool,
+    /// True if most pushes are calls to channels, as with an `App`.
+    pub(super) has_channels: bool,
     /// The limits of the nodes.
     pub(super) limits: CoreLimits,
 }
@@ -59,6 +65,13 @@ impl FaultRates {
             true => dice.between(1, most),
             false => 0,
         };
+        let nodes = dice.between(2, 5) as usize;
+        let weight = |kind| match kind {
+            FaultKind::Crash if nodes == 2 => dice.between(1, 5),
+            FaultKind::PowerCut => often(dice, 400, 2),
+            _ => often(dice, 400, 10),
+        };
+        let fault_weights = FaultKind::ALL.map(weight);
         Self {
             drop: per_frame(dice, 100),
             duplicate: per_frame(dice, 150),
@@ -66,7 +79,7 @@ impl FaultRates {
             delay: per_frame(dice, 100),
             stale: dice.chance(200),
             coalesce: dice.between(0, 40),
-            fault_weights: FaultKind::ALL.map(|_| often(dice, 400, 10)),
+            fault_weights,
             every: dice.between(500, 4_000),
             longest_cut: dice.pick(&[1_000, 4_000, 8_000, 26_000]).unwrap_or(4_000),
             half_open: often(dice, 400, 600),
@@ -90,6 +103,7 @@ impl FaultRates {
                 often(dice, 300, 6),  // Withdraw
                 often(dice, 400, 20), // PublishOnce
                 often(dice, 400, 10), // Schedule
+                often(dice, 500, 15), // WriteMap
             ],
             slow_handler: often(dice, 500, 300),
             history: dice.chance(300).then(|| History {
@@ -97,7 +111,10 @@ impl FaultRates {
                 bytes: 4_000,
                 kept_for: dice.millis(2_000..5_000),
             }),
-            limits: limits(dice),
+            nodes,
+            has_stores: dice.chance(350),
+            has_channels: dice.chance(500),
+            limits: if dice.chance(250) { CoreLimits::default() } else { limits(dice) },
         }
     }
 }

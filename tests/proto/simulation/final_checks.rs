@@ -3,39 +3,46 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use exosphere::{
-    id::Seq,
+    id::{Seq, SessionId},
     proto::{Accounting, Position, Presence, SessionRecord, Stamp},
 };
 
 use super::{
-    Checked,
+    Checked, EventCounts,
     ground_truth::SessionEnd,
     links::brief,
     violated,
     world::{World, short},
 };
+use crate::excuses::{Excuse, ExcuseCounts};
 
 /// A key for comparing the states of nodes: a session, one of its topics (empty for the session's own record), and
 /// that entry's fields as text.
 type StateKey = (String, String, String);
 
 impl World {
-    /// Checks everything that must hold after the faults.
-    pub(super) fn check_rest(&self) -> Checked {
+    /// Checks everything that must hold after the faults. Returns what it has excused.
+    pub(super) fn check_rest(&self) -> Checked<EventCounts> {
+        if self.alive().is_empty() || self.nodes.iter().any(|node| node.disk.is_kept) {
+            violated("L4 equal", "a node has yet to start".to_owned())?;
+        }
+        let mut seen = EventCounts::default();
         self.check_equal_positions()?;
         self.check_equal_replicas()?;
-        self.check_delivered()?;
+        self.check_owners()?;
+        self.check_delivered(&mut seen.excused_silences)?;
         self.check_subscribers()?;
         self.check_scheduled()?;
         self.check_records()?;
+        self.check_map()?;
         self.check_present()?;
         self.check_logs_are_trimmed()?;
         self.check_counts()?;
         self.check_answered()?;
-        self.check_owners()?;
-        self.check_pushes()?;
+        self.check_pushes(&mut seen.excused_lost_effects)?;
         self.check_explained()?;
-        self.check_ends()
+        self.check_ends(&mut seen.excused_notices)?;
+        Ok(seen)
     }
 
     /// Checks that all nodes forget dead nodes in the end.
@@ -122,23 +129,33 @@ impl World {
         Ok(())
     }
 
-    /// Checks rule L2: every promise was kept, or the client has received a gap.
-    fn check_delivered(&self) -> Checked {
+    /// Checks rule L2: every promise was kept, or the client has received a gap. Each lost message or join counts once.
+    fn check_delivered(&self, excused: &mut ExcuseCounts) -> Checked {
         let known = |session| {
             self.alive().iter().any(|&node| self.core(node).replica().session(session).is_some())
         };
+        let mut lost = BTreeSet::new();
         for (&id, published) in &self.truth.published {
             for promise in &published.promises {
-                if self.truth.is_due(id, promise)
-                    && !self.truth.has(promise.session, id)
-                    && known(promise.session)
+                let session = promise.session;
+                if self.truth.has(session, id) || !self.truth.stands(id, promise) || !known(session)
                 {
-                    let (topic, session) = (&published.topic, short(promise.session));
+                    continue;
+                }
+                if self.truth.has_perished(id) {
+                    lost.insert((Excuse::OnlyCopyLost, id));
+                } else if self.truth.has_perished(promise.by) {
+                    lost.insert((Excuse::JoinLost, promise.by));
+                } else {
+                    let (topic, session) = (&published.topic, short(session));
                     let text =
                         format!("{session} never got {id} of {topic}, promised by {}", promise.by);
                     return violated("L2 delivered", text);
                 }
             }
+        }
+        for (excuse, _) in lost {
+            excused.cover(excuse);
         }
         Ok(())
     }
@@ -205,32 +222,46 @@ impl World {
         Ok(())
     }
 
-    /// Checks rule L5: the end of a session is reported to its handler exactly once. There are exceptions:
-    ///
-    /// - A node died, or was believed to be dead.
-    /// - Two nodes that did not know of each other ended the session. For example, its client closed it on
-    ///   the new node, and the application on the old one.
-    fn check_ends(&self) -> Checked {
-        for (session, ends) in &self.truth.ends {
-            let is_again = |end: &SessionEnd| {
-                ends.iter().any(|first| {
-                    first.at != end.at && !first.raced && end.known.includes(&first.known)
-                })
-            };
-            let is_sure = !self.truth.split && !self.truth.revived.contains(session);
-            if is_sure && ends.iter().any(is_again) {
-                let text = format!("{} ended more than once: {ends:?}", short(*session));
-                return violated("L5 over", text);
-            }
-        }
+    /// Checks rule L5: the end of a session is reported to its handler exactly once. But two nodes that did not know of
+    /// each other may both end it. For example, its client closed it on the new node, and the application on the old one.
+    fn check_ends(&self, excused: &mut ExcuseCounts) -> Checked {
         for &session in &self.truth.closed {
-            let is_told = self.truth.ends.get(&session).is_some_and(|ends| !ends.is_empty());
-            let is_sure = !self.truth.split && !self.truth.bereft;
-            if !is_told && is_sure && !self.truth.revived.contains(&session) {
-                return violated("L5 over", format!("no handler was told that {session} is over"));
+            let ends = self.truth.ends.get(&session).map_or(&[][..], Vec::as_slice);
+            let repeats = ends.iter().enumerate().filter_map(|(at, end)| {
+                let is_known =
+                    |first: &&SessionEnd| !first.raced && end.known.includes(&first.known);
+                Some(self.excuse_for_ending_again(ends[..at].iter().find(is_known)?, end))
+            });
+            let missing = ends.is_empty().then(|| self.excuse_for_no_end(session));
+            for excuse in repeats.chain(missing) {
+                let Some(excuse) = excuse else {
+                    return violated(
+                        "L5 over",
+                        format!("{} has the ends {ends:?}", short(session)),
+                    );
+                };
+                excused.cover(excuse);
             }
         }
         Ok(())
+    }
+
+    /// A node reports an end in the place of one that it takes for dead.
+    fn excuse_for_ending_again(&self, first: &SessionEnd, again: &SessionEnd) -> Option<Excuse> {
+        if self.is_gone(first.node) {
+            return Some(Excuse::NodeDied);
+        }
+        self.fault_log.apart_at(first.node, again.node).map(|_| Excuse::Fork)
+    }
+
+    /// The node that was to close the session, or to report its end, has died.
+    fn excuse_for_no_end(&self, session: SessionId) -> Option<Excuse> {
+        let closes =
+            self.alive().into_iter().filter_map(|node| self.core(node).replica().closed(session));
+        let notifiers = closes.filter_map(|closed| self.index_of(closed.owner));
+        let mut nodes =
+            notifiers.chain(self.truth.closers.get(&session).into_iter().flatten().copied());
+        nodes.any(|node| self.is_gone(node)).then_some(Excuse::NodeDied)
     }
 
     /// Returns the part of a node's state that must be the same on all nodes, with the positions of
@@ -257,7 +288,7 @@ impl World {
         states
     }
 
-    fn of_living(&self, position: &Position) -> Position {
+    pub(super) fn of_living(&self, position: &Position) -> Position {
         let lives = |id| self.index_of(id).is_some_and(|node| self.is_alive(node));
         position.iter().filter(|&(origin, next)| lives(origin) && next > Seq::FIRST).collect()
     }

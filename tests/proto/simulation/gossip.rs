@@ -117,7 +117,6 @@ impl World {
             format!("n{node} believes that n{other} is {}", ["dead", "alive"][live as usize])
         });
         if !live && self.is_alive(other) {
-            self.truth.split = true;
             self.seen.suspected += 1;
         }
         match live {

@@ -9,10 +9,11 @@ use std::{
 use exosphere::{
     Message,
     id::{Cause, MessageId, NodeId, Seq, SessionId, TopicName},
-    proto::{Entry, Gap, Membership, Position, Recipients, Replica, Stamp},
+    proto::{Entry, Gap, Membership, Position, PushQueue, Recipients, Replica, Stamp},
 };
 
-use super::{Checked, push_records::Pushes, scheduled::Scheduled, violated};
+use super::{Checked, maps::MapWrite, push_records::Pushes, scheduled::Scheduled, violated};
+use crate::excuses::ExcuseCounts;
 
 /// A published message, and the sessions to which it was promised.
 #[derive(Debug)]
@@ -27,8 +28,7 @@ pub(super) struct Published {
     pub(super) cause: Option<Cause>,
 }
 
-/// The promise that a session receives a message. The publishing node knew that the session reads the
-/// topic.
+/// The promise that a session receives a message.
 #[derive(Clone, Debug)]
 pub(super) struct Promise {
     pub(super) session: SessionId,
@@ -65,17 +65,16 @@ impl Received {
 #[derive(Debug)]
 pub(super) struct SessionEnd {
     pub(super) node: usize,
-    /// The last operation of that node.
-    pub(super) at: MessageId,
     /// The operations that this node knew.
     pub(super) known: Position,
     /// True if another node knew of a claim on the session that the reporting node did not know.
     pub(super) raced: bool,
 }
 
-/// The messages that a session has read and that handlers published for pushes, by topic and by run of the pushing
-/// client. Each item names the push and the message, in the order in which they were first read.
-type ReadsByRun = BTreeMap<(TopicName, SessionId, u64), Vec<((u64, u32), Cause, MessageId)>>;
+/// The messages that a session has read and that handlers published for pushes, by topic, and by the run and the queue of the
+/// pushing client. Each item names the push and the message, in the order in which they were first read.
+type ReadsByRun =
+    BTreeMap<(TopicName, SessionId, u64, PushQueue), Vec<((u64, u32), Cause, MessageId)>>;
 
 /// The record of one simulation.
 #[derive(Debug, Default)]
@@ -95,20 +94,16 @@ pub(super) struct GroundTruth {
     pub(super) cut_off: BTreeSet<SessionId>,
     /// Sessions that were closed or have expired at any time.
     pub(super) closed: BTreeSet<SessionId>,
-    /// Sessions that continued after they were closed, on a node that did not know of it.
-    pub(super) revived: BTreeSet<SessionId>,
     pub(super) ends: BTreeMap<SessionId, Vec<SessionEnd>>,
-    /// Messages that a node dropped although a session was to receive them. The node did not know of the
-    /// session, because it could not see the node that did.
-    pub(super) stranded: BTreeSet<(MessageId, SessionId)>,
+    /// The nodes that were asked to close each session.
+    pub(super) closers: BTreeMap<SessionId, BTreeSet<usize>>,
+    /// The writes to each key of the map.
+    pub(super) map_writes: BTreeMap<String, Vec<MapWrite>>,
     /// The withdrawals of each message: the operation, and the sessions from which it was withdrawn.
     pub(super) withdrawn: BTreeMap<MessageId, Vec<(MessageId, Recipients)>>,
     /// Operations that died with the last node that had them: the origin, and the range of numbers.
     perished: Vec<(NodeId, Seq, Seq)>,
-    /// True if a live node was ever believed to be dead.
-    pub(super) split: bool,
-    /// True if a node ever crashed or left.
-    pub(super) bereft: bool,
+    pub(super) excused_late_effects: ExcuseCounts,
 }
 
 impl GroundTruth {
@@ -138,7 +133,8 @@ impl GroundTruth {
         self.published.insert(id, published);
     }
 
-    /// Returns the sessions that are promised a message published now by a node that has applied `known`.
+    /// Returns the sessions that are promised a message published now by a node that has applied `known`: those
+    /// that it takes for readers, and those that really are.
     pub(super) fn promises(
         &self,
         topic: &TopicName,
@@ -149,11 +145,35 @@ impl GroundTruth {
         let of_topic = self.steps.range(from..).take_while(|((name, _), _)| name == topic);
         let promise = |session: SessionId, steps: &[JoinOrLeave]| {
             let heard = steps.iter().filter(|step| known.covers(step.at));
-            let last = heard.max_by_key(|step| step.stamp)?;
-            let is_due = last.joined && to.include(session);
-            is_due.then_some(Promise { session, by: last.at, stamp: last.stamp })
+            let left = steps.iter().filter(|step| !self.has_perished(step.at));
+            let last = [heard.max_by_key(|step| step.stamp), left.max_by_key(|step| step.stamp)];
+            let join = last.into_iter().flatten().find(|step| step.joined)?;
+            to.include(session).then_some(Promise { session, by: join.at, stamp: join.stamp })
         };
         of_topic.filter_map(|((_, session), steps)| promise(*session, steps)).collect()
+    }
+
+    /// Promises a session that has just joined a topic the messages of `origin` from `first` on, which its node lacks.
+    pub(super) fn promise_earlier(
+        &mut self,
+        (session, topic): (SessionId, &TopicName),
+        origin: NodeId,
+        first: Seq,
+    ) {
+        let join = self.steps[&(topic.clone(), session)].last().expect("it has joined");
+        let ids = MessageId::new(origin, first)..MessageId::new(origin, Seq::new(u64::MAX));
+        for (_, Published { topic: of, to, promises, .. }) in self.published.range_mut(ids) {
+            if of == topic && to.include(session) && promises.iter().all(|it| it.session != session)
+            {
+                promises.push(Promise { session, by: join.at, stamp: join.stamp });
+            }
+        }
+    }
+
+    /// Returns how many promises rest on a join that the publishing node did not know.
+    pub(super) fn late_promises(&self) -> u64 {
+        let late = |it: &Published| it.promises.iter().filter(|to| !it.known.covers(to.by)).count();
+        self.published.values().map(late).sum::<usize>() as u64
     }
 
     /// Returns the delivery promise for a message that is sent to one session only. The operation that claimed the
@@ -168,22 +188,24 @@ impl GroundTruth {
             || self.steps.contains_key(&(topic.clone(), session))
     }
 
+    /// Returns whether a promise still stands, and neither its message nor its join has died with the last node that had it.
+    pub(super) fn is_due(&self, id: MessageId, promise: &Promise) -> bool {
+        self.stands(id, promise) && !self.has_perished(id) && !self.has_perished(promise.by)
+    }
+
     /// Returns whether a promise still stands. It ends
     ///
     /// - when the message is withdrawn from the session,
-    /// - when the last node that had the message or the join dies,
-    /// - when a node that could not know of the promise drops the message,
     /// - when the session is closed,
     /// - when the session leaves on a node that does not know the message,
     /// - when the session joins again after the message, on a node that does not know the first join, or
     /// - when one of these happens to another message with the same key, or the session joined after it.
-    pub(super) fn is_due(&self, id: MessageId, promise: &Promise) -> bool {
+    pub(super) fn stands(&self, id: MessageId, promise: &Promise) -> bool {
         let published = &self.published[&id];
         let steps = self.steps.get(&(published.topic.clone(), promise.session));
         let has_ended_for = |twin| {
             let mut steps = steps.into_iter().flatten();
             steps.any(|step| step.joined && step.position.covers(twin))
-                || self.stranded.contains(&(twin, promise.session))
                 || self.is_withdrawn(twin, promise.session)
         };
         if self.twins(id).any(has_ended_for) {
@@ -193,12 +215,7 @@ impl GroundTruth {
             true => step.position.covers(id) && !step.position.covers(promise.by),
             false => step.stamp > promise.stamp && !step.position.covers(id),
         });
-        !ended
-            && !self.closed.contains(&promise.session)
-            && !self.has_perished(id)
-            && !self.has_perished(promise.by)
-            && !self.stranded.contains(&(id, promise.session))
-            && !self.is_withdrawn(id, promise.session)
+        !ended && !self.closed.contains(&promise.session) && !self.is_withdrawn(id, promise.session)
     }
 
     fn is_withdrawn(&self, id: MessageId, session: SessionId) -> bool {
@@ -237,17 +254,21 @@ impl GroundTruth {
         range.into_iter().flatten().map(|(&id, published)| (id, published))
     }
 
-    /// Records the death of a node that had seen `had`. `left` is the most that live nodes have seen of
+    /// Records the death of a node that had seen `had`. `left` is the most that live nodes and stores have of
     /// each origin.
-    pub(super) fn bury(&mut self, node: usize, had: &Position, left: &Position) {
-        self.bereft = true;
+    pub(super) fn bury(&mut self, had: &Position, left: &Position) {
         for (origin, next) in had.iter() {
             if left.get(origin) < next {
                 self.perished.push((origin, left.get(origin), next));
             }
         }
-        // Other nodes may not know which session ends the dead node reported, so they may report them again.
-        self.ends.values_mut().for_each(|ends| ends.retain(|end| end.node != node));
+    }
+
+    /// Records what a live node knows. An operation that was on its way when its last node died has survived.
+    pub(super) fn recover(&mut self, known: &Position) {
+        for (origin, from, _) in &mut self.perished {
+            *from = known.get(*origin).max(*from);
+        }
     }
 
     pub(super) fn has_perished(&self, id: MessageId) -> bool {

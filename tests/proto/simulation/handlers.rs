@@ -1,4 +1,4 @@
-//! Simulated handlers. Each node passes the pushes of a session to the session's handler, one at a time. A
+//! Simulated handlers. Each node passes the pushes of each queue of a session to a handler, one at a time. A
 //! handler publishes some messages, with pauses, and its node may die between any two of them.
 
 use std::cmp::Ordering;
@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use exosphere::{
     Message,
     id::{Cause, MessageId, PushKey, Seq, SessionId},
-    proto::{Position, Recipients},
+    proto::{Position, PushQueue, Recipients},
 };
 
 use super::{
@@ -15,9 +15,9 @@ use super::{
     violated,
     world::{PlannedEvent, World, short},
 };
-use crate::excuses::Excuse;
+use crate::excuses::{Excuse, ExcuseCounts};
 
-/// The work of a session's handler on one node, and its progress.
+/// The work of a queue's handler on one node, and its progress.
 #[derive(Debug, Default)]
 pub(super) struct HandlerState {
     /// How many pushes wait for the handler, including the current one.
@@ -37,25 +37,27 @@ impl HandlerState {
 
 impl World {
     /// Queues a push for a node's handler.
-    pub(super) fn queue_push(&mut self, node: usize, session: SessionId) {
-        let handler = self.nodes[node].handlers.entry(session).or_default();
-        handler.waiting += 1;
-        if handler.waiting == 1 {
-            self.plan_handling(node, session);
+    pub(super) fn queue_push(&mut self, node: usize, session: SessionId, queue: PushQueue) {
+        let handler = self.nodes[node].handlers.entry((session, queue)).or_default();
+        if handler.waiting == 0 {
+            handler.waiting = 1;
+            self.plan_handling(node, session, queue);
+        } else if queue == PushQueue::Session {
+            handler.waiting += 1; // The queue of a channel is reported again after each push.
         }
     }
 
     /// Makes a handler take its next step.
-    pub(super) fn handle(&mut self, node: usize, session: SessionId) -> Checked {
+    pub(super) fn handle(&mut self, node: usize, session: SessionId, queue: PushQueue) -> Checked {
         if !self.is_alive(node) {
             return Ok(());
         }
-        let Some(handler) = self.nodes[node].handlers.get(&session) else {
+        let Some(handler) = self.nodes[node].handlers.get(&(session, queue)) else {
             return Ok(());
         };
         let next = match handler.step.clone() {
             None if self.is_gone(node) => None, // It has said goodbye.
-            None => self.begin(node, session)?.map(|key| (key, 0)),
+            None => self.begin(node, session, queue)?.map(|key| (key, 0)),
             Some((key, index)) => {
                 let effects = Pushes::effects_of(self.truth.pushes.number_of(session, &key));
                 match index.cmp(&effects) {
@@ -66,21 +68,21 @@ impl World {
                 (index <= effects).then_some((key, index + 1))
             }
         };
-        let handler = self.nodes[node].handlers.entry(session).or_default();
+        let handler = self.nodes[node].handlers.entry((session, queue)).or_default();
         handler.waiting -= usize::from(next.is_none());
         handler.step = next;
         match handler.waiting == 0 {
-            true => drop(self.nodes[node].handlers.remove(&session)),
-            false => self.plan_handling(node, session),
+            true => drop(self.nodes[node].handlers.remove(&(session, queue))),
+            false => self.plan_handling(node, session, queue),
         }
         self.after(node)
     }
 
-    fn plan_handling(&mut self, node: usize, session: SessionId) {
+    fn plan_handling(&mut self, node: usize, session: SessionId, queue: PushQueue) {
         let is_slow = self.chaos && self.dice.chance(self.faults.slow_handler);
-        self.nodes[node].handlers.entry(session).or_default().is_slow = is_slow;
+        self.nodes[node].handlers.entry((session, queue)).or_default().is_slow = is_slow;
         let slowest = if is_slow { 4_000 } else { 30 };
-        self.plan_within(slowest, PlannedEvent::Handle { node, session });
+        self.plan_within(slowest, PlannedEvent::Handle { node, session, queue });
     }
 
     /// Passes the next push to a handler, if there is one.
@@ -88,19 +90,21 @@ impl World {
         &mut self,
         node: usize,
         session: SessionId,
+        queue: PushQueue,
     ) -> Result<Option<PushKey>, super::Violation> {
         let now = self.instant();
-        let Some((key, message)) = self.core_mut(node).begin_push(session, now) else {
+        let Some((key, message)) = self.core_mut(node).begin_push_in(session, queue, now) else {
             return Ok(None);
         };
         self.seen.handled += 1;
+        self.seen.calls += u64::from(queue != PushQueue::Session);
         self.say(|| format!("n{node} starts the handler of {key} of {}", short(session)));
         let text = |what: &str| format!("n{node} handles {key} of {}, {what}", short(session));
         let Some(pushed) = self.truth.pushes.all.get(&(session, key.clone())) else {
             violated("S7 names", text("which nobody pushed"))?;
             return Ok(None);
         };
-        if pushed.message != message {
+        if pushed.message != message || pushed.queue != queue {
             violated("S7 names", text("which is another message"))?;
         }
         let mut excused = None;
@@ -203,7 +207,7 @@ impl World {
             && open.all(|push| push.key != *key)
     }
 
-    /// Checks rule S3: a push begins after the earlier pushes of its client are handled.
+    /// Checks rule S3: a push begins after the earlier pushes of its client and queue are handled.
     ///
     /// A lost push is counted as a loss. It is out of order only if it turns up after all.
     fn check_handled_in_order(
@@ -222,6 +226,9 @@ impl World {
                 continue;
             }
             let overtaken = &pushes.all[&(session, earlier.clone())];
+            if overtaken.queue != this.queue {
+                continue;
+            }
             for &id in &overtaken.accepted {
                 if self.has_ended_with_its_session(session, earlier, id) {
                     continue;
@@ -279,7 +286,9 @@ impl World {
             .inbox(session)
             .is_some_and(|inbox| inbox.open().any(|push| push.key == *key));
         let knew = self.core(node).replica().known().clone();
+        let queue = self.truth.pushes.all[&(session, key.clone())].queue;
         self.core_mut(node).finish_push(session, key, now);
+        self.core_mut(node).continue_queue(session, queue);
         self.say(|| format!("n{node}'s handler of {key} of {} returns", short(session)));
         if is_open && let Some(pushed) = self.truth.pushes.get_mut(session, key) {
             pushed.finished.push(fresh);
@@ -293,6 +302,7 @@ impl World {
     pub(super) fn check_deaths(&mut self, node: usize, core: &exosphere::proto::Core) -> Checked {
         let now = self.instant();
         let alive = self.alive();
+        let on_disks = self.kept_on_disks();
         let mut fallen = Vec::new();
         for ((session, key), pushed) in &self.truth.pushes.all {
             let has = |core: &exosphere::proto::Core| {
@@ -300,7 +310,8 @@ impl World {
             };
             let is_due = pushed.copies.is_some() && !pushed.lost;
             if is_due && has(core) {
-                let is_last = !alive.iter().any(|&other| has(self.core(other)));
+                let is_last = !alive.iter().any(|&other| has(self.core(other)))
+                    && !pushed.accepted.iter().any(|&id| on_disks.covers(id));
                 fallen.push(((*session, key.clone()), is_last));
             }
         }
@@ -323,7 +334,7 @@ impl World {
 
     /// Checks the rules S1 and L1: every push of a connected client is acknowledged, and every acknowledged
     /// push is handled once, as all nodes agree.
-    pub(super) fn check_pushes(&self) -> Checked {
+    pub(super) fn check_pushes(&self, excused: &mut ExcuseCounts) -> Checked {
         for client in &self.clients {
             if let Some(key) = client.run.unacknowledged().next() {
                 return violated("L1 acknowledged", format!("{key} is not acknowledged"));
@@ -353,7 +364,7 @@ impl World {
                 let text = format!("some lack {key} of {}: {have:?}", short(*session));
                 return violated("L4 equal", text);
             }
-            self.check_push_handled(*session, key, pushed)?;
+            self.check_push_handled(*session, key, pushed, excused)?;
         }
         Ok(())
     }
@@ -363,6 +374,7 @@ impl World {
         session: SessionId,
         key: &PushKey,
         pushed: &PushRecord,
+        excused: &mut ExcuseCounts,
     ) -> Checked {
         // Only the application drops pushes with their session.
         let is_over = self.truth.cut_off.contains(&session);
@@ -373,23 +385,18 @@ impl World {
         if pushed.finished.is_empty() {
             return violated("S1 kept", text("never handled"));
         }
-        // A session that was on several nodes may have been closed by a node that did not know of the
-        // others.
-        let mut homes = self.connections.iter().filter(|c| c.session == session).map(|c| c.node);
-        let first = homes.next();
-        let is_sure = !self.truth.split && !self.truth.bereft && homes.all(|n| Some(n) == first);
-        if self.truth.closed.contains(&session) && !is_sure {
-            return Ok(());
-        }
         for index in 0..Pushes::effects_of(pushed.number) {
             let cause = Cause::new(session, key.clone(), index);
-            let effects = self.truth.pushes.effects.get(&cause);
-            // Messages on their way when their node died may have arrived after all.
-            let has_come =
-                |id| self.alive().iter().any(|&n| self.core(n).replica().known().covers(id));
-            let is_left = |id: &MessageId| !self.truth.has_perished(*id) || has_come(*id);
-            if !effects.is_some_and(|effects| effects.iter().any(is_left)) {
-                return violated("S1 kept", text(&format!("effect {index} is gone")));
+            let Some(effects) = self.truth.pushes.effects.get(&cause) else {
+                return violated("S1 kept", text(&format!("effect {index} was never published")));
+            };
+            if effects.iter().all(|&id| self.truth.has_perished(id)) {
+                // The death of a node that has closed the session is not recorded as the loss of its pushes.
+                let has_perished = pushed.accepted.iter().all(|&id| self.truth.has_perished(id));
+                if !(has_perished && self.truth.closed.contains(&session)) {
+                    return violated("S1 kept", text(&format!("effect {index} is gone")));
+                }
+                excused.cover(Excuse::OnlyCopyLost);
             }
         }
         Ok(())

@@ -49,9 +49,7 @@ impl World {
         let (applied, last_check) = (last_check.applied.clone(), last_check);
         self.check_applied_goes_forward(node, &applied)?;
         let acknowledged = self.check_acknowledged(node, &last_check.acknowledged)?;
-        let mut dropped = Vec::new();
-        let logs = self.check_trimmed(node, last_check.logs, &mut dropped)?;
-        self.note_stranded(node, &dropped);
+        let logs = self.check_trimmed(node, last_check.logs)?;
         self.check_memory(node)?;
         self.check_accounts(node)?;
         self.check_home(node)?;
@@ -141,7 +139,6 @@ impl World {
         &self,
         node: usize,
         mut before: BTreeMap<TopicName, CheckedLog>,
-        dropped: &mut Vec<MessageId>,
     ) -> Result<BTreeMap<TopicName, CheckedLog>, super::Violation> {
         let mut now = BTreeMap::new();
         for (_, topic) in self.core(node).replica().topics().iter() {
@@ -151,7 +148,6 @@ impl World {
                 let left: BTreeSet<_> = ids.iter().collect();
                 for &id in last_check.ids.iter().filter(|id| !left.contains(id)) {
                     self.check_drop(node, id, Some(&topic.log))?;
-                    dropped.push(id);
                 }
                 last_check = CheckedLog { end: topic.log.end(), ids };
             }
@@ -159,7 +155,6 @@ impl World {
         }
         for id in before.into_values().flat_map(|last_check| last_check.ids) {
             self.check_drop(node, id, None)?;
-            dropped.push(id);
         }
         Ok(now)
     }
@@ -186,22 +181,6 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    /// Records dropped messages that were promised to sessions which this node cannot know.
-    fn note_stranded(&mut self, node: usize, dropped: &[MessageId]) {
-        let mut stranded = Vec::new();
-        let known = self.core(node).replica().known();
-        for id in dropped {
-            let promises = self.truth.published.get(id).map_or(&[][..], |it| &it.promises);
-            for promise in promises.iter().filter(|promise| !known.covers(promise.by)) {
-                let source = self.index_of(promise.by.origin);
-                if source.is_none_or(|other| other != node && !self.views[&(node, other)].live) {
-                    stranded.push((*id, promise.session));
-                }
-            }
-        }
-        self.truth.stranded.extend(stranded);
     }
 
     /// Checks rule S10: every queue, log and map keeps to its limit.

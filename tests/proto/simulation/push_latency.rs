@@ -1,7 +1,7 @@
 //! Rule S16: while the live nodes are linked, a connected client's next push is acknowledged and begins within 5 s,
 //! however often the client moves.
 
-use exosphere::id::PushKey;
+use exosphere::{id::PushKey, proto::Inbox};
 
 use super::{
     Checked,
@@ -65,21 +65,23 @@ impl World {
         Ok(())
     }
 
-    /// Returns the pushes of a connected client that are to be acknowledged and to begin next, unless its handler is busy.
+    /// Returns the pushes of a connected client that are to be acknowledged and to begin next, unless their handlers are busy.
     fn next_pushes(&self, client: usize) -> [Option<PushKey>; 2] {
         let Some(connection) = self.clients[client].connection else { return [None, None] };
         let (node, session) =
             (self.connections[connection].node, self.connections[connection].session);
-        let is_busy = |other: &usize| {
-            self.nodes[*other].handlers.get(&session).is_some_and(|handler| handler.is_busy())
-        };
-        if !self.is_alive(node) || self.is_shared(session) || self.alive().iter().any(is_busy) {
+        if !self.is_alive(node) || self.is_shared(session) {
             return [None, None];
         }
-        let open = self.core(node).replica().inbox(session).and_then(|inbox| inbox.open().next());
+        let handlers = self.nodes.iter().flat_map(|node| &node.handlers);
+        let busy = handlers.filter(|((of, _), handler)| *of == session && handler.is_busy());
+        let busy = Vec::from_iter(busy.map(|((_, queue), _)| *queue));
+        let is_free =
+            |key: &PushKey| !busy.contains(&self.truth.pushes.all[&(session, key.clone())].queue);
+        let open = self.core(node).replica().inbox(session).into_iter().flat_map(Inbox::open);
         [
-            self.clients[client].run.unacknowledged().next().cloned(),
-            open.map(|push| push.key.clone()),
+            self.clients[client].run.unacknowledged().next().filter(|_| busy.is_empty()).cloned(),
+            open.map(|push| push.key.clone()).find(is_free),
         ]
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use exosphere::{
     Message,
     id::{Cause, MessageId, PushKey, SessionId},
-    proto::{Entry, Position},
+    proto::{Entry, Position, PushQueue},
 };
 
 use super::{Checked, ground_truth::GroundTruth, violated, world::short};
@@ -18,6 +18,7 @@ pub(super) struct PushRecord {
     pub(super) run: u64,
     pub(super) number: u64,
     pub(super) message: Message,
+    pub(super) queue: PushQueue,
     /// The operations that accepted it.
     pub(super) accepted: Vec<MessageId>,
     /// On how many nodes it was stored at its last acknowledgement.
@@ -53,12 +54,13 @@ impl Pushes {
         session: SessionId,
         key: &PushKey,
         (run, number): (u64, u64),
-        message: &Message,
+        (message, queue): (Message, PushQueue),
     ) {
         self.all.entry((session, key.clone())).or_insert_with(|| PushRecord {
             run,
             number,
-            message: message.clone(),
+            message,
+            queue,
             accepted: Vec::new(),
             copies: None,
             died: 0,
@@ -112,11 +114,12 @@ impl Pushes {
 }
 
 impl GroundTruth {
-    /// Checks rule S3: a session reads the effects of a client's pushes in the order of the pushes. An
+    /// Checks rule S3: a session reads the effects of a client's pushes to one queue in the order of the pushes. An
     /// earlier effect must be read first if it was promised to the session, and if the node that published
     /// the later one knew it. There are exceptions:
     ///
-    /// - The earlier effect came from a node that has been dead for so long that no node waits for it.
+    /// - The earlier effect came from a node that has been dead for so long that no node waits for it. That is
+    ///   counted as an excuse.
     /// - The earlier effect repeats another one with the same cause, which the publisher of the later
     ///   effect knew.
     /// - The client has received a gap for the earlier effect.
@@ -132,7 +135,7 @@ impl GroundTruth {
             return violated("S7 names", format!("nobody pushed what caused {}", entry.id()));
         };
         let place = (pushed.number, cause.index);
-        let run = (entry.topic().clone(), cause.session, pushed.run);
+        let run = (entry.topic().clone(), cause.session, pushed.run, pushed.queue);
         let was_told = self.was_told_of(session, entry.id());
         let is_due = self.is_promised(session, entry.id());
         let repeated = self.pushes.repeated(entry.id(), cause, |other| self.has(session, other));
@@ -143,7 +146,6 @@ impl GroundTruth {
                 *other > place && self.published[id].known.covers(entry.id())
             });
             if let Some((_, _, later)) = later
-                && !self.given_up.contains(&entry.id().origin)
                 && !repeated.iter().any(|id| self.published[later].known.covers(*id))
                 && is_due
                 && !was_told
@@ -155,7 +157,10 @@ impl GroundTruth {
                     cause.key,
                     self.published[later].cause.as_ref().map(|cause| &cause.key)
                 );
-                return violated("S3 order", text);
+                if !self.given_up.contains(&entry.id().origin) {
+                    return violated("S3 order", text);
+                }
+                self.excused_late_effects.cover(Excuse::NodeDied);
             }
             read.push((place, cause.clone(), entry.id()));
         }

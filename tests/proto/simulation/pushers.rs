@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use exosphere::{
     Message,
     id::{Cause, MessageId, NodeId, PushKey, Seq, TopicName},
-    proto::{Durability, Entry, Push, StoredPush, dice::Dice},
+    proto::{Durability, Entry, Push, PushQueue, StoredPush, dice::Dice},
 };
 
 use super::{
@@ -35,6 +35,8 @@ pub(super) struct ClientRun {
     name: u64,
     /// True if its pushes are numbered, false if they are calls or have arbitrary names.
     counted: bool,
+    /// True if most of its pushes go to channels.
+    has_channels: bool,
     next: u64,
     /// The unacknowledged pushes, in the order in which they are sent.
     unacknowledged: VecDeque<(u64, PushKey)>,
@@ -47,10 +49,11 @@ pub(super) struct ClientRun {
 }
 
 impl ClientRun {
-    pub(super) fn new(dice: &mut Dice) -> Self {
+    pub(super) fn new(dice: &mut Dice, has_channels: bool) -> Self {
         Self {
             name: dice.roll(),
-            counted: dice.chance(800),
+            counted: dice.chance(if has_channels { 200 } else { 800 }),
+            has_channels,
             next: 1,
             unacknowledged: VecDeque::new(),
             sent_at: 0,
@@ -76,6 +79,18 @@ impl ClientRun {
         }
     }
 
+    /// Returns a push, and the queue in which it must wait.
+    fn message(&self, number: u64) -> (Message, PushQueue) {
+        let text = format!("push {}", self.key(number));
+        let channel = (self.name >> (number % 32 * 2)) % 4;
+        if !self.has_channels || channel == 0 {
+            return (Message::text(text), PushQueue::Session);
+        }
+        let topic = format!("/channel/{channel}");
+        let envelope = [b"\xffexosphere\0t", topic.as_bytes(), b"\n", text.as_bytes()].concat();
+        (Message::binary(envelope), PushQueue::of_channel(&topic))
+    }
+
     /// Removes an acknowledged push. If pushes are numbered, the acknowledgement covers all earlier ones as
     /// well.
     fn acknowledged(&mut self, key: &PushKey) {
@@ -96,10 +111,6 @@ impl ClientRun {
     pub(super) fn unacknowledged(&self) -> impl Iterator<Item = &PushKey> {
         self.unacknowledged.iter().map(|(_, key)| key)
     }
-}
-
-fn message_of(key: &PushKey) -> Message {
-    Message::text(format!("push {key}"))
 }
 
 impl World {
@@ -137,7 +148,8 @@ impl World {
 
     fn send_push(&mut self, client: usize, connection: usize, number: u64, key: PushKey) {
         let (session, run) = (self.connections[connection].session, self.clients[client].run.name);
-        self.truth.pushes.send(session, &key, (run, number), &message_of(&key));
+        let message = self.clients[client].run.message(number);
+        self.truth.pushes.send(session, &key, (run, number), message);
         let arrives = self.now + self.dice.between(200, 30_000);
         let pushes_at = &mut self.connections[connection].pushes_at;
         *pushes_at = arrives.max(*pushes_at);
@@ -163,7 +175,8 @@ impl World {
         while self.connections[connection].server_open
             && let Some(key) = self.connections[connection].unread.front().cloned()
         {
-            let (message, now) = (message_of(&key), self.instant());
+            let message = self.truth.pushes.all[&(session, key.clone())].message.clone();
+            let now = self.instant();
             let core = self.core_mut(node);
             let id = MessageId::new(core.id(), core.replica().applied().get(core.id()));
             let before = core.replica().inbox(session).is_some_and(|inbox| inbox.has(&key, now));

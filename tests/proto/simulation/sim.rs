@@ -9,11 +9,13 @@
 //! - frames that are lost, late, repeated or overtaken
 //! - links that are slow, or cut in one or both directions, and partitions
 //! - nodes that crash, leave, start, pause, or are wrongly believed to be dead
+//! - power cuts, and nodes that start from the store of a dead one
 //! - clients that vanish, connect twice, share a session, or never confirm what they have received
 //! - clients that poll, and so move from node to node all the time
 //! - old connections whose end does not arrive
 //!
-//! Limits are small, so that logs overflow and snapshots are needed.
+//! A cluster begins with two to five nodes. Some runs have the default settings. The others have small limits, so that
+//! logs overflow and snapshots are needed.
 //!
 //! # What is checked
 //!
@@ -31,7 +33,7 @@
 //! | | a message that is published later has one key, whichever nodes publish it |
 //! | | clients that remove duplicates remove nothing else |
 //! | S3 order | a client receives the messages of one origin in order, except for repetitions |
-//! | | the same holds for the pushes of one run of a client |
+//! | | the same holds for the pushes of one run of a client to one channel |
 //! | S4 acknowledged | if a node believes that a client has a message, the client has it or received a gap |
 //! | S5 trimmed | when a message is dropped, every recipient has it, or will receive a gap |
 //! | S6 forward | positions never go back |
@@ -67,13 +69,12 @@
 //! | L6 answered | every request for the fate of a message was answered |
 //! | L7 scheduled | every message that was to be published later was published |
 //! | L8 present | each node shows exactly the people who are connected |
+//! | L9 written | on all nodes, each key of a map has its last write that any of them has known |
 //!
-//! Pauses are shorter than `dead_kept`. The simulation does not cover disks, posts, and
-//! clocks that go wrong.
+//! Pauses are shorter than `dead_kept`. The simulation does not cover failing disks, posts, and clocks that go wrong.
 //!
-//! A message is promised to a session if the node that published it had applied the session's join. The
-//! promise can end, for example with the session, or with the last node that had the message or the join.
-//! `ground_truth.rs` lists all the ways, at the function that decides whether a promise still stands.
+//! A message is promised to each session that has joined its topic anywhere, unless the node of the join knew the
+//! message already. `ground_truth.rs` says when a promise ends, such as with its session, and when a death excuses it.
 
 mod clients;
 mod excusing;
@@ -87,6 +88,7 @@ mod handlers;
 mod keyed;
 mod lending;
 mod links;
+mod maps;
 mod oracle;
 mod presence;
 mod push_latency;
@@ -94,6 +96,7 @@ mod push_records;
 mod pushers;
 mod receipts;
 mod scheduled;
+mod stores;
 mod subscribers;
 mod trace;
 mod withdrawals;
@@ -140,6 +143,16 @@ pub(crate) struct EventCounts {
     pub(crate) handled: u64,
     /// Pushes among them that the handler of another node had received before.
     pub(crate) handled_again: u64,
+    /// Pushes that handlers received from the queue of a channel.
+    pub(crate) calls: u64,
+    /// Writes to a map, including removals.
+    pub(crate) map_writes: u64,
+    /// Nodes that started from the store of an earlier one.
+    pub(crate) loaded: u64,
+    /// Crashes that left one node of two.
+    pub(crate) left_alone: u64,
+    /// Promises to a session whose join the publishing node did not know.
+    pub(crate) late_promises: u64,
     /// Gaps that clients received.
     pub(crate) gaps: u64,
     /// Parts of snapshots that arrived.
@@ -168,6 +181,14 @@ pub(crate) struct EventCounts {
     pub(crate) excused_reorderings: ExcuseCounts,
     /// Acknowledged pushes of which no copy is left, by their excuses.
     pub(crate) excused_losses: ExcuseCounts,
+    /// Messages and joins that were lost without a gap, by their excuses.
+    pub(crate) excused_silences: ExcuseCounts,
+    /// Effects of handled pushes of which no copy is left, by their excuses.
+    pub(crate) excused_lost_effects: ExcuseCounts,
+    /// Effects that arrived after those of later pushes, by their excuses.
+    pub(crate) excused_late_effects: ExcuseCounts,
+    /// Sessions whose end was reported twice or never, by their excuses.
+    pub(crate) excused_notices: ExcuseCounts,
 }
 
 impl EventCounts {
@@ -181,6 +202,11 @@ impl EventCounts {
         self.acknowledged += other.acknowledged;
         self.handled += other.handled;
         self.handled_again += other.handled_again;
+        self.calls += other.calls;
+        self.map_writes += other.map_writes;
+        self.loaded += other.loaded;
+        self.left_alone += other.left_alone;
+        self.late_promises += other.late_promises;
         self.gaps += other.gaps;
         self.snapshot_parts += other.snapshot_parts;
         self.resumed += other.resumed;
@@ -195,6 +221,10 @@ impl EventCounts {
         self.excused_repeats.add(&other.excused_repeats);
         self.excused_reorderings.add(&other.excused_reorderings);
         self.excused_losses.add(&other.excused_losses);
+        self.excused_silences.add(&other.excused_silences);
+        self.excused_lost_effects.add(&other.excused_lost_effects);
+        self.excused_late_effects.add(&other.excused_late_effects);
+        self.excused_notices.add(&other.excused_notices);
     }
 
     /// Adds what a node has counted.

@@ -65,7 +65,7 @@ impl World {
                 }
                 other => unreachable!("the simulation does not know {other:?}"),
             };
-            if !position.includes(&subscriber.position) && !self.truth.bereft {
+            if !position.includes(&self.of_living(&subscriber.position)) {
                 return violated("S6 forward", format!("a subscription of n{node} went back"));
             }
             subscriber.position = position;

@@ -9,10 +9,10 @@ use std::{
 
 use bytes::Bytes;
 use exosphere::{
-    id::{MessageId, NodeId, PushKey, Seq, SessionId, TopicName},
+    id::{MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
         AudienceKey, CloseReason, Core, CoreEvent, Ended, Entry, Gap, Lane, LiveTopic, Mark,
-        Position, SessionRecord, TopicKey, WatchKey, dice::Dice,
+        Position, PushQueue, SessionRecord, TopicKey, WatchKey, dice::Dice,
     },
 };
 
@@ -26,6 +26,7 @@ use super::{
     links::{LinkPair, Wire},
     oracle::LastCheck,
     pushers::ClientRun,
+    stores::Disk,
     subscribers::Subscriber,
     trace::Trace,
     violated,
@@ -38,7 +39,10 @@ pub(super) type Micros = u64;
 /// One second.
 pub(super) const SECOND: Micros = 1_000_000;
 
-/// Timeout for the cluster to come to rest after the faults have stopped.
+/// The time of day at the start, since 1970.
+const TODAY: Duration = Duration::from_secs(1_800_000_000);
+
+/// Timeout for the cluster to come to rest after the faults have stopped, besides the time for which it keeps sessions.
 const REST_WITHIN: Micros = 90 * SECOND;
 
 /// A planned event.
@@ -51,7 +55,7 @@ pub(super) enum PlannedEvent {
     Detach { connection: usize },
     Farewell { node: usize },
     Frame { from: usize, to: usize, packet: PeerPacket },
-    Handle { node: usize, session: SessionId },
+    Handle { node: usize, session: SessionId, queue: PushQueue },
     HangUp { connection: usize },
     Listen { node: usize },
     LinkUp { node: usize, peer: usize, generation: u64, have: Position },
@@ -59,11 +63,12 @@ pub(super) enum PlannedEvent {
     Pump { node: usize },
     Push { connection: usize, key: PushKey },
     Read { connection: usize },
-    Start,
+    Start { predecessor: usize },
     Thaw { node: usize },
     Think { client: usize },
     Tick,
     Timer { node: usize },
+    Write { node: usize },
 }
 
 /// The data that a server writes to a client.
@@ -98,7 +103,8 @@ pub(super) struct Node {
     backlog: Vec<PlannedEvent>,
     pub(super) started_at: Micros,
     pub(super) died_at: Option<Micros>,
-    pub(super) handlers: BTreeMap<SessionId, HandlerState>,
+    pub(super) disk: Disk,
+    pub(super) handlers: BTreeMap<(SessionId, PushQueue), HandlerState>,
     /// The application that reads a topic on this node.
     pub(super) subscriber: Option<Subscriber>,
     /// Who is in the first topic, as this node sees it.
@@ -133,6 +139,8 @@ pub(super) struct World {
     pub(super) clients: Vec<Client>,
     pub(super) connections: Vec<Connection>,
     pub(super) topics: Vec<TopicName>,
+    /// The topic of the map.
+    pub(super) map: TopicName,
     /// The requests for the fate of messages, by node and key.
     pub(super) asked: BTreeMap<(usize, WatchKey), MessageId>,
     pub(super) truth: GroundTruth,
@@ -141,6 +149,8 @@ pub(super) struct World {
     pub(super) forks: BTreeMap<SessionId, BTreeSet<usize>>,
     pub(super) trace: Trace,
     pub(super) seen: EventCounts,
+    /// What the checks at the last rest have excused. They judge the whole run so far.
+    seen_at_rest: EventCounts,
 }
 
 impl World {
@@ -165,18 +175,20 @@ impl World {
             clients: Vec::new(),
             connections: Vec::new(),
             topics: ["/a", "/b", "/c"].map(topic).to_vec(),
+            map: topic("/map"),
             asked: BTreeMap::new(),
             truth: GroundTruth::default(),
             fault_log: FaultLog::default(),
             forks: BTreeMap::new(),
             trace,
             seen: EventCounts::default(),
+            seen_at_rest: EventCounts::default(),
         };
-        for _ in 0..world.dice.between(3, 5) {
-            world.start_node();
+        for _ in 0..world.faults.nodes {
+            world.start_node(None);
         }
         for client in 0..world.dice.between(4, 6) as usize {
-            let run = ClientRun::new(&mut world.dice);
+            let run = ClientRun::new(&mut world.dice, world.faults.has_channels);
             let polls = world.dice.chance(world.faults.polling);
             world.clients.push(Client::new(run, polls));
             world.plan_within(500, PlannedEvent::Think { client });
@@ -204,7 +216,7 @@ impl World {
             self.keep_traffic_flowing()?;
             self.close_abandoned_connections();
             self.rest()?;
-            if self.dice.chance(200) {
+            if self.faults.limits.dead_kept.as_secs() <= 20 && self.dice.chance(250) {
                 // This is long enough for all nodes to forget the dead ones.
                 self.run_until(self.now + 32 * SECOND)?;
                 self.check_forgotten()?;
@@ -218,6 +230,9 @@ impl World {
         for node in self.alive() {
             self.seen.count(&self.nodes[node].core.as_ref().expect("it is alive").accounting());
         }
+        self.seen.add(&self.seen_at_rest);
+        self.seen.late_promises = self.truth.late_promises();
+        self.seen.excused_late_effects = self.truth.excused_late_effects;
         Summary { hash: self.trace.hash(), steps: self.trace.steps(), seen: self.seen }
     }
 
@@ -268,13 +283,16 @@ impl World {
         self.nodes.iter().position(|node| node.id == id)
     }
 
-    pub(super) fn start_node(&mut self) {
+    pub(super) fn start_node(&mut self, predecessor: Option<usize>) {
         let id = NodeId::from_bits(self.dice.roll());
         let mut core = Core::new(id, self.faults.limits);
         if let Some(history) = self.faults.history {
             let all = "*".parse().expect("the pattern is valid");
             core.set_history(vec![(all, history)], self.instant());
         }
+        core.set_calendar(TODAY + Duration::from_micros(self.now), self.instant());
+        core.set_channel_topics(|topic| topic.starts_with("/channel/"));
+        let disk = self.load_disk(&mut core, predecessor);
         let audience = core.enter_audience(Some(&self.topics[0]), self.instant());
         let core = Some(core);
         let node = self.nodes.len();
@@ -294,6 +312,7 @@ impl World {
             backlog: Vec::new(),
             started_at: self.now,
             died_at: None,
+            disk,
             handlers: BTreeMap::new(),
             subscriber: None,
             audience,
@@ -303,7 +322,8 @@ impl World {
             last_check,
         });
         self.plan_within(4_000, PlannedEvent::Listen { node });
-        self.say(|| format!("n{node} starts as {id}"));
+        self.plan(0, PlannedEvent::Write { node });
+        self.say(|| format!("n{node} starts as {id}, after {predecessor:?}"));
     }
 
     /// Ends a node. Everything in its memory is lost, unless other nodes have it.
@@ -317,11 +337,11 @@ impl World {
         self.seen.died += 1;
         self.seen.count(&core.accounting());
         self.asked.retain(|&(asked, _), _| asked != node);
-        let mut left = Position::new();
+        let mut left = self.kept_on_disks();
         for other in self.alive() {
             left.merge(self.core(other).replica().known());
         }
-        self.truth.bury(node, core.replica().applied(), &left);
+        self.truth.bury(core.replica().known(), &left);
         for connection in 0..self.connections.len() {
             if self.connections[connection].node == node {
                 self.connections[connection].server_open = false;
@@ -366,6 +386,7 @@ impl World {
             self.plan_listening(node);
         }
         self.pump(node);
+        self.plan_write(node);
         if let Some(due) = self.core(node).poll_timeout() {
             let due = due.saturating_duration_since(self.start).as_micros() as Micros;
             if due < self.nodes[node].timer {
@@ -373,6 +394,9 @@ impl World {
                 self.plan(due.saturating_sub(self.now), PlannedEvent::Timer { node });
             }
         }
+        let core = self.nodes[node].core.as_ref().expect("the node is alive");
+        self.truth.recover(core.replica().known());
+        self.note_map_events(node);
         self.check_verdicts(node)?;
         self.check_node(node)
     }
@@ -390,7 +414,8 @@ impl World {
             | PlannedEvent::LinkUp { node, .. }
             | PlannedEvent::Listen { node }
             | PlannedEvent::Pump { node }
-            | PlannedEvent::Timer { node } => Some(*node),
+            | PlannedEvent::Timer { node }
+            | PlannedEvent::Write { node } => Some(*node),
             PlannedEvent::Frame { to, .. } => Some(*to),
             _ => None,
         }
@@ -414,17 +439,17 @@ impl World {
             PlannedEvent::Detach { connection } => self.detach(connection),
             PlannedEvent::Farewell { node } => {
                 if self.is_alive(node) {
+                    let now = self.instant();
+                    self.core_mut(node).flush_progress(now);
+                    self.write_store(node)?;
                     self.pump(node);
                     self.note_death(node);
                     self.say_goodbye(node);
-                    // Peers that receive the goodbye consider the node dead, and no longer wait for its
-                    // operations.
-                    self.truth.bereft = true;
                 }
                 Ok(())
             }
             PlannedEvent::Frame { from, to, packet } => self.arrive(from, to, packet),
-            PlannedEvent::Handle { node, session } => self.handle(node, session),
+            PlannedEvent::Handle { node, session, queue } => self.handle(node, session, queue),
             PlannedEvent::HangUp { connection } => {
                 self.hang_up(connection);
                 Ok(())
@@ -442,14 +467,15 @@ impl World {
             }
             PlannedEvent::Push { connection, key } => self.pushed(connection, key),
             PlannedEvent::Read { connection } => self.read(connection),
-            PlannedEvent::Start => {
-                self.start_node();
+            PlannedEvent::Start { predecessor } => {
+                self.start_node(Some(predecessor));
                 Ok(())
             }
             PlannedEvent::Thaw { node } => self.thaw(node),
             PlannedEvent::Think { client } => self.think(client),
             PlannedEvent::Tick => self.tick(),
             PlannedEvent::Timer { node } => self.timer(node),
+            PlannedEvent::Write { node } => self.write_store(node),
         }
     }
 
@@ -493,11 +519,15 @@ impl World {
             }
             CoreEvent::LastWords { key, batch } => self.write_last_words(node, key, *batch),
             CoreEvent::Pushed { session, .. } => {
-                self.queue_push(node, session.id);
+                self.queue_push(node, session.id, PushQueue::Session);
+                Ok(())
+            }
+            CoreEvent::Queued { session, queue } => {
+                self.queue_push(node, session.id, queue);
                 Ok(())
             }
             CoreEvent::NodeDied { .. } | CoreEvent::NeverGone { .. } => Ok(()),
-            // The sessions here have no channels.
+            // The application joins the sessions here, so no gate has admitted them.
             CoreEvent::ChannelEnded { .. } | CoreEvent::DismissedBefore { .. } => Ok(()),
             CoreEvent::SessionEnded { session, reason } => self.end_session(node, &session, reason),
             other => unreachable!("the simulation does not know {other:?}"),
@@ -529,10 +559,8 @@ impl World {
             let text = format!("n{node} ended session {id}: {reason:?}, but nobody closed it");
             return violated("S8 one home", text);
         }
-        let (core, known) = (self.core(node), self.core(node).replica().known().clone());
-        let last = known.get(core.id()).get().saturating_sub(1);
-        let at = MessageId::new(core.id(), Seq::new(last));
-        self.truth.ends.entry(id).or_default().push(SessionEnd { node, at, known, raced });
+        let known = self.core(node).replica().known().clone();
+        self.truth.ends.entry(id).or_default().push(SessionEnd { node, known, raced });
         Ok(())
     }
 
@@ -557,11 +585,14 @@ impl World {
 
     /// Waits until the cluster has come to rest. Returns the broken rule if that takes too long.
     fn rest(&mut self) -> Checked {
-        let latest = self.now + REST_WITHIN;
+        let latest = self.now + REST_WITHIN + self.faults.limits.session_kept.as_micros() as Micros;
         loop {
             self.run_until(self.now + SECOND)?;
             match self.check_rest() {
-                Ok(()) => return Ok(()),
+                Ok(excused) => {
+                    self.seen_at_rest = excused;
+                    return Ok(());
+                }
                 Err(violation) if self.now >= latest => return Err(violation),
                 Err(_) => {}
             }
@@ -578,19 +609,21 @@ impl Hash for PlannedEvent {
     fn hash<H: Hasher>(&self, state: &mut H) {
         std::mem::discriminant(self).hash(state);
         match self {
-            Self::Fault | Self::Start | Self::Tick => {}
+            Self::Fault | Self::Tick => {}
             Self::Depart { node }
             | Self::Farewell { node }
             | Self::Listen { node }
             | Self::Pump { node }
             | Self::Thaw { node }
-            | Self::Timer { node } => node.hash(state),
+            | Self::Start { predecessor: node }
+            | Self::Timer { node }
+            | Self::Write { node } => node.hash(state),
             Self::Think { client } => client.hash(state),
             Self::Detach { connection }
             | Self::HangUp { connection }
             | Self::Mark { connection }
             | Self::Read { connection } => connection.hash(state),
-            Self::Handle { node, session } => (node, session.to_bits()).hash(state),
+            Self::Handle { node, session, .. } => (node, session.to_bits()).hash(state),
             Self::Push { connection, key } => (connection, key).hash(state),
             Self::Confirm { connection, mark } => (connection, mark.get()).hash(state),
             Self::Deliver { connection, packet } => {
