@@ -254,6 +254,7 @@ impl Core {
         if let Some(id) = earlier_message_id.filter(|id| self.restoring.is_none() || is_known(id)) {
             // Every node must apply the handler's next operations, and `Handled`, after this message.
             if !self.replica.is_retired(id.origin) {
+                self.dependencies.repeat_next(id.origin);
                 self.follow_journal(id.origin, id.seq.next(), now);
             }
             return Ok(id);

@@ -45,6 +45,12 @@ impl Dependencies {
         Some(Op::Follows { after: MessageId::new(origin, Seq::new(next.get() - 1)) })
     }
 
+    /// Records the next dependency on `origin` even if an earlier one covers it. A [doubt](super::doubts) concerns only
+    /// the pushes that were accepted before its dependency.
+    pub(crate) fn repeat_next(&mut self, origin: NodeId) {
+        self.recorded_dependencies.remove(&origin);
+    }
+
     /// Returns whether the operation `id` must be deferred: earlier operations of its origin wait already, or it
     /// `Follows` an operation that this node lacks.
     ///

@@ -134,6 +134,11 @@ fn a_handled_call_does_not_run_again_because_an_earlier_message_is_out_of_reach(
     assert!(!runs_again_in_a_partition_of_three(|_, _| {}));
 }
 
+#[test]
+fn a_handled_call_runs_again_if_its_event_repeats_a_message_that_is_out_of_reach() {
+    assert!(runs_again_in_a_partition_of_three(|story, id| assert_eq!(story.publish_once(A), id)));
+}
+
 /// Returns whether `C` runs a call that `A` has handled, after `A` has followed a message that only `B` has too.
 fn runs_again_in_a_partition_of_three(handler: impl Fn(&mut Story, MessageId)) -> bool {
     let mut story = Story::new(&[A, B, C]);
