@@ -30,10 +30,17 @@ pub(crate) enum Excuse {
     JoinLost,
     /// A wrong clock has dated a message, on a node that had not caught up or by ten minutes from its twin.
     WrongClock,
+    /// A node that has left counts as missing, because its goodbye has reached no survivor.
+    GoodbyeLost,
+    /// The node that ran the push has stopped in a minority, and has refused an event of its handler.
+    NodeStopped,
+    /// All nodes that had the push have crashed, and a store brings it back. Later pushes may have run meanwhile, and it
+    /// waits while a member is unaccounted for.
+    OldStore,
 }
 
 impl Excuse {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 11] = [
         Self::NodeDied,
         Self::AllCopiesCrashed,
         Self::Fork,
@@ -42,6 +49,9 @@ impl Excuse {
         Self::OnlyCopyLost,
         Self::JoinLost,
         Self::WrongClock,
+        Self::GoodbyeLost,
+        Self::NodeStopped,
+        Self::OldStore,
     ];
 }
 

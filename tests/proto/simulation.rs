@@ -31,10 +31,12 @@ use excuses::{Ceilings, Excuse};
 use sim::{EventCounts, Failure, Summary};
 
 /// How many repeated pushes each excuse may cover in 100 seeds.
-const CEILINGS_OF_REPEATS: Ceilings = &[(Excuse::NodeDied, 190), (Excuse::Fork, 300)];
+const CEILINGS_OF_REPEATS: Ceilings =
+    &[(Excuse::NodeDied, 190), (Excuse::Fork, 300), (Excuse::NodeStopped, 1000)];
 
 /// How many pushes that run out of order each excuse may cover in 100 seeds.
-const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 30), (Excuse::Fork, 90)];
+const CEILINGS_OF_REORDERINGS: Ceilings =
+    &[(Excuse::NodeDied, 30), (Excuse::Fork, 90), (Excuse::OldStore, 1000)];
 
 /// How many lost pushes each excuse may cover in 100 seeds.
 const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 500)];
@@ -50,6 +52,12 @@ const CEILINGS_OF_LATE_EFFECTS: Ceilings = &[(Excuse::NodeDied, 1000)];
 
 /// For how many sessions the notice of their end may be missing or repeated in 100 seeds.
 const CEILINGS_OF_NOTICES: Ceilings = &[(Excuse::NodeDied, 1000), (Excuse::Fork, 1000)];
+
+/// How many members may be missing in 100 seeds, although they were replaced.
+const CEILINGS_OF_MISSING: Ceilings = &[(Excuse::GoodbyeLost, 1000), (Excuse::NodeDied, 1000)];
+
+/// How many pushes may wait for over 5 s in 100 seeds.
+const CEILINGS_OF_WAITS: Ceilings = &[(Excuse::OldStore, 1000)];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {
@@ -87,8 +95,10 @@ fn every_promise_is_kept_under_random_faults() {
     if let Some(failure) = failures.first() {
         panic!("{} of {count} seeds failed, first {failure}", failures.len());
     }
-    let EventCounts { lent, calls, map_writes, loaded, left_alone, late_promises, .. } = seen;
-    let is_too_kind = [lent, calls, map_writes, loaded, left_alone, late_promises].contains(&0);
+    let EventCounts { lent, calls, map_writes, loaded, left_alone, late_promises, refused, .. } =
+        seen;
+    let is_too_kind =
+        [lent, calls, map_writes, loaded, left_alone, late_promises, refused].contains(&0);
     assert!(!is_too_kind || count < 50, "an important event has never happened");
     seen.excused_repeats.check(count as u64, CEILINGS_OF_REPEATS);
     seen.excused_reorderings.check(count as u64, CEILINGS_OF_REORDERINGS);
@@ -97,6 +107,8 @@ fn every_promise_is_kept_under_random_faults() {
     seen.excused_lost_effects.check(count as u64, CEILINGS_OF_LOST_EFFECTS);
     seen.excused_late_effects.check(count as u64, CEILINGS_OF_LATE_EFFECTS);
     seen.excused_notices.check(count as u64, CEILINGS_OF_NOTICES);
+    seen.excused_missing.check(count as u64, CEILINGS_OF_MISSING);
+    seen.excused_waits.check(count as u64, CEILINGS_OF_WAITS);
 }
 
 #[test]

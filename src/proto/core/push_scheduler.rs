@@ -175,7 +175,7 @@ impl Core {
     }
 
     /// Gives up this node's run of a push, so that the session's owner can begin the push again.
-    pub(crate) fn resign_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
+    pub fn resign_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         if let Some(runner) = self.replica.take_runner(session, key)
             && self.is_able_to(Act::Record)
         {

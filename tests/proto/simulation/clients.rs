@@ -7,7 +7,7 @@ use exosphere::{
     Message,
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, Batch, CloseReason, Detachment, Entry, Holder, Loan, Mark, Position,
+        Act, AttachmentKey, Batch, CloseReason, Detachment, Entry, Holder, Loan, Mark, Position,
         Recipients, Stamp, TopicKey,
     },
 };
@@ -152,8 +152,12 @@ impl World {
         }
         let topic = self.dice.below(self.topics.len());
         let topic = self.topics[topic].clone();
+        // The application publishes on any node, also on one without clients.
+        let publisher =
+            self.dice.pick(&self.alive()).filter(|&any| self.is_awake(any) && !self.is_gone(any));
+        let publisher = publisher.filter(|_| self.dice.chance(200)).unwrap_or(node);
         match Action::ALL[chosen] {
-            Action::Publish => self.publish(node, &topic, Recipients::Everyone),
+            Action::Publish => self.publish(publisher, &topic, Recipients::Everyone),
             Action::PublishToSome => {
                 let to = self.some_recipients(session);
                 self.publish(node, &topic, to)
@@ -176,8 +180,8 @@ impl World {
             Action::Share => self.share(client),
             Action::Withdraw => self.withdraw(node, session, &topic),
             Action::PublishOnce => self.publish_once(node, &topic),
-            Action::Schedule => self.schedule(node, &topic),
-            Action::WriteMap => self.write_map(node),
+            Action::Schedule => self.schedule(publisher, &topic),
+            Action::WriteMap => self.write_map(publisher),
             Action::GoAway => {
                 self.clients[client].away_until = self.now + self.dice.between(1, 12) * 1_000_000;
                 if self.dice.chance(300) {
@@ -352,7 +356,10 @@ impl World {
 
     fn attach(&mut self, client: usize) -> Checked {
         let mut nodes = self.alive();
-        nodes.retain(|&node| !self.nodes[node].leaving && self.is_awake(node));
+        let admits = |node| {
+            [Act::Admit, Act::Stay].iter().all(|&act| self.core(node).may(act, self.instant()))
+        };
+        nodes.retain(|&node| self.is_awake(node) && admits(node));
         let Some(node) = self.dice.pick(&nodes) else {
             return Ok(());
         };
@@ -417,7 +424,11 @@ impl World {
             return Ok(());
         }
         self.core_mut(node).set_away(key, true);
-        self.attach(client)
+        self.attach(client)?;
+        if self.clients[client].connection == Some(connection) {
+            self.disconnect(connection); // No node has admitted the poll.
+        }
+        Ok(())
     }
 
     fn disconnect(&mut self, connection: usize) {
@@ -467,7 +478,7 @@ impl World {
         let message = self.some_message();
         let now = self.instant();
         let published = self.core_mut(node).publish(topic, to.clone(), message.clone(), now);
-        let id = published.expect("the message is small and has few recipients");
+        let Some(id) = self.unless_stopped(node, published)? else { return Ok(()) };
         self.say(|| format!("n{node} publishes {} in {topic} for {to:?}", brief_id(id)));
         let topic = topic.clone();
         let published = Published { topic, to, message, promises, known, cause: None };

@@ -1,5 +1,7 @@
 //! Faults of nodes and links.
 
+use exosphere::proto::Impediment;
+
 use super::{
     Checked,
     world::{Micros, PlannedEvent, SECOND, World},
@@ -34,9 +36,6 @@ impl FaultKind {
         Self::Suspect,
     ];
 }
-
-/// Maximum number of nodes at a time.
-const MOST: usize = 5;
 
 /// How long a node takes to leave.
 const LEAVES_WITHIN: Micros = 400_000;
@@ -84,7 +83,9 @@ impl World {
 
     fn crash(&mut self, node: usize) -> Checked {
         self.say(|| format!("n{node} crashes"));
-        self.plan_successor(node);
+        if !self.nodes[node].leaving {
+            self.plan_successor(node);
+        }
         self.end_node(node)
     }
 
@@ -104,13 +105,9 @@ impl World {
         }
         self.say(|| format!("n{node} leaves"));
         self.nodes[node].leaving = true;
-        for connection in 0..self.connections.len() {
-            if self.connections[connection].node == node && self.connections[connection].server_open
-            {
-                self.detach(connection)?;
-                self.plan_within(200, PlannedEvent::HangUp { connection });
-            }
-        }
+        let now = self.instant();
+        self.core_mut(node).set_impediment(Impediment::Draining, true, now);
+        self.send_clients_away(node)?;
         // The node waits only for a fixed time. Operations that it has not sent by then are lost, as in a
         // crash.
         self.plan(300_000, PlannedEvent::Farewell { node });
@@ -119,14 +116,29 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn send_clients_away(&mut self, node: usize) -> Checked {
+        for connection in 0..self.connections.len() {
+            if self.connections[connection].node == node && self.connections[connection].server_open
+            {
+                self.detach(connection)?;
+                self.plan_within(200, PlannedEvent::HangUp { connection });
+            }
+        }
+        Ok(())
+    }
+
     /// Plans the start of a node in the place of one that is about to end, mostly from its store.
     fn plan_successor(&mut self, node: usize) {
         let is_kept = self.faults.has_stores && self.dice.chance(850);
         let stays_alone = self.faults.nodes == 2
             && self.alive().len() == 2
+            && self.nodes.iter().all(|node| !node.leaving)
             && !self.faults.has_stores
             && self.dice.chance(300);
-        if self.nodes[node].disk.is_kept || stays_alone || self.alive().len() > MOST {
+        if stays_alone {
+            let knows = |other| other == node || self.core(other).is_member(self.nodes[node].id);
+            let is_missed = !self.nodes[node].leaving && self.alive().into_iter().all(knows);
+            self.unreplaced = is_missed.then_some((node, self.nodes.len()));
             return;
         }
         self.nodes[node].disk.is_kept = is_kept;
@@ -182,12 +194,12 @@ fn pushes_keep_their_order_while_the_pause_of_their_node_is_prolonged() {
     let connection = world.clients[0].connection.expect("the client is connected");
     let node = world.connections[connection].node;
     let start = world.now;
-    for seconds in [2, 4] {
-        world.nodes[node].paused_until = start + seconds * SECOND;
+    for tenths in [4, 8] {
+        world.nodes[node].paused_until = start + tenths * SECOND / 10;
         world.push(0, connection);
         world.run_until(world.now + SECOND / 10).expect("no rule is broken");
     }
-    world.run_until(start + 15 * SECOND).expect("no rule is broken");
+    world.run_until(start + 2 * SECOND).expect("no rule is broken");
 
     let pushes = world.truth.pushes.all.values();
     let accepted = Vec::from_iter(pushes.map(|push| push.accepted[0]));

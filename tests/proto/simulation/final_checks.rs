@@ -29,6 +29,7 @@ impl World {
         let mut seen = EventCounts::default();
         self.check_equal_positions()?;
         self.check_equal_replicas()?;
+        self.check_members(&mut seen.excused_missing)?;
         self.check_owners()?;
         self.check_delivered(&mut seen.excused_silences)?;
         self.check_subscribers()?;

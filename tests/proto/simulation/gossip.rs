@@ -50,6 +50,9 @@ impl World {
                     self.look(node, other, group[node] == group[other])?;
                 }
             }
+            if !self.is_gone(node) {
+                self.watch_members(node)?;
+            }
         }
         self.end_forks();
         self.check_push_latency()

@@ -60,12 +60,15 @@ impl World {
             None => self.begin(node, session, queue)?.map(|key| (key, 0)),
             Some((key, index)) => {
                 let effects = Pushes::effects_of(self.truth.pushes.number_of(session, &key));
+                let mut goes_on = index <= effects;
                 match index.cmp(&effects) {
-                    Ordering::Less => self.publish_effect(node, session, &key, index)?,
+                    Ordering::Less => {
+                        goes_on = self.try_publish_effect(node, session, &key, index)?
+                    }
                     Ordering::Equal => self.reply(node, session, &key, index)?,
                     Ordering::Greater => self.finish(node, session, &key)?,
                 }
-                (index <= effects).then_some((key, index + 1))
+                goes_on.then_some((key, index + 1))
             }
         };
         let handler = self.nodes[node].handlers.entry((session, queue)).or_default();
@@ -96,6 +99,7 @@ impl World {
         let Some((key, message)) = self.core_mut(node).begin_push_in(session, queue, now) else {
             return Ok(None);
         };
+        self.check_work(node, true)?;
         self.seen.handled += 1;
         self.seen.calls += u64::from(queue != PushQueue::Session);
         self.say(|| format!("n{node} starts the handler of {key} of {}", short(session)));
@@ -107,7 +111,7 @@ impl World {
         if pushed.message != message || pushed.queue != queue {
             violated("S7 names", text("which is another message"))?;
         }
-        let mut excused = None;
+        let mut excused = pushed.is_resigned.then_some(Excuse::NodeStopped);
         for &other in &pushed.begun {
             excused = self.excuse_for_repeating(node, other, session, pushed);
             if excused.is_none() {
@@ -157,14 +161,14 @@ impl World {
         })
     }
 
-    /// Publishes a message of a handler because of a push.
-    fn publish_effect(
+    /// Publishes a message of a handler because of a push. If its node has stopped, gives the run up and returns false.
+    fn try_publish_effect(
         &mut self,
         node: usize,
         session: SessionId,
         key: &PushKey,
         index: u32,
-    ) -> Checked {
+    ) -> Checked<bool> {
         let run = self.truth.pushes.all[&(session, key.clone())].run;
         let topic = self.topics[(run % 3) as usize].clone();
         let cause = Cause::new(session, key.clone(), index);
@@ -182,20 +186,35 @@ impl World {
         let (given, now) = (Some(cause.clone()), self.instant());
         let core = self.core_mut(node);
         let published = core.publish_because(&topic, to.clone(), message.clone(), given, now);
-        let id = published.expect("the message is small and has few recipients");
+        let Some(id) = self.unless_stopped(node, published)? else {
+            self.resign(node, session, key);
+            return Ok(false);
+        };
         let knew = self.truth.pushes.knows_effect(&cause, &known);
         if id.origin == own && id.seq >= fresh.seq {
             self.say(|| format!("n{node} publishes {id} in {topic} because of {key}, {index}"));
             if knew && is_open {
                 let text = format!("n{node} publishes {id} again for {key}, {index}");
-                return violated("S2 once", text);
+                violated("S2 once", text)?;
             }
             self.seen.published += 1;
             self.truth.effect(id, cause, topic, (message, promises, known));
         } else if !knew {
-            return violated("S7 names", format!("n{node} takes {id} for {key}, {index}"));
+            violated("S7 names", format!("n{node} takes {id} for {key}, {index}"))?;
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Gives up a run whose node has stopped, so that its push begins again.
+    fn resign(&mut self, node: usize, session: SessionId, key: &PushKey) {
+        self.say(|| format!("n{node} gives up {key} of {}", short(session)));
+        let now = self.instant();
+        let pushed = self.truth.pushes.get_mut(session, key).expect("it has begun");
+        pushed.begun.retain(|&other| other != node);
+        pushed.is_resigned = true;
+        let queue = pushed.queue;
+        self.core_mut(node).resign_push(session, key, now);
+        self.core_mut(node).continue_queue(session, queue);
     }
 
     /// Returns whether no handler will get a push any more, because a node that had it has closed its session.
@@ -241,7 +260,9 @@ impl World {
                         format!("n{node} handles {key} of {} before {earlier}", short(session));
                     return violated("S3 order", text);
                 }
-                if !overtaken.lost {
+                if overtaken.was_only_on_disk && !overtaken.lost {
+                    counted = Some(Excuse::OldStore);
+                } else if !overtaken.lost {
                     counted = excused;
                 }
             }
@@ -310,14 +331,16 @@ impl World {
             };
             let is_due = pushed.copies.is_some() && !pushed.lost;
             if is_due && has(core) {
-                let is_last = !alive.iter().any(|&other| has(self.core(other)))
-                    && !pushed.accepted.iter().any(|&id| on_disks.covers(id));
+                let is_last = !alive.iter().any(|&other| has(self.core(other)));
                 fallen.push(((*session, key.clone()), is_last));
             }
         }
         for ((session, key), is_last) in fallen {
             let Some(pushed) = self.truth.pushes.get_mut(session, &key) else { continue };
             pushed.died += 1;
+            let is_on_disk = pushed.accepted.iter().any(|&id| on_disks.covers(id));
+            pushed.was_only_on_disk |= is_last && is_on_disk;
+            let is_last = is_last && !is_on_disk;
             pushed.lost = is_last;
             // A node that has closed the session holds no copy any more.
             let is_closed = self.truth.closed.contains(&session);

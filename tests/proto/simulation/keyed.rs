@@ -29,7 +29,7 @@ impl World {
         let (given, now) = (Some(cause.clone()), self.instant());
         let core = self.core_mut(node);
         let published = core.publish_because(topic, to.clone(), message.clone(), given, now);
-        let id = published.expect("the message is small and has few recipients");
+        let Some(id) = self.unless_stopped(node, published)? else { return Ok(()) };
         let earlier = self.truth.keyed.entry(cause.clone()).or_default();
         if id.origin != own || id.seq < fresh.seq {
             self.seen.repeated += 1;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use exosphere::{
     id::MessageId,
-    proto::{Position, Recipients},
+    proto::{MapRefused, Position, Recipients},
 };
 
 use super::{
@@ -34,7 +34,11 @@ impl World {
         let (known, now) = (self.core(node).replica().known().clone(), self.instant());
         let map = self.map.clone();
         let written = self.core_mut(node).write_map(&map, &key, value.as_deref(), now);
-        let id = written.expect("the map is small");
+        let written = written.map_err(|refused| match refused {
+            MapRefused::Topic(refused) => refused,
+            MapRefused::Full(usage) => unreachable!("the map is small: {usage:?}"),
+        });
+        let Some(id) = self.unless_stopped(node, written)? else { return Ok(()) };
         self.seen.map_writes += 1;
         self.say(|| format!("n{node} writes {value:?} to {key}, as {id}"));
         let write = MapWrite { id, at: self.now, value, known };

@@ -1,14 +1,19 @@
 //! Rule S16: while the live nodes are linked, a connected client's next push is acknowledged and begins within 5 s,
 //! however often the client moves.
 
-use exosphere::{id::PushKey, proto::Inbox};
+use exosphere::{
+    id::PushKey,
+    proto::{Impediment, Inbox},
+};
 
 use super::{
     Checked,
+    clients::Connection,
     links::Wire,
     violated,
     world::{Micros, SECOND, World, short},
 };
+use crate::excuses::Excuse;
 
 const SOON: Micros = 5 * SECOND;
 
@@ -52,6 +57,10 @@ impl World {
                 };
                 waiting.take_if(|(before, _)| *before != key);
                 let waited = self.now - waiting.get_or_insert((key.clone(), self.now)).1;
+                if waited > SOON && at == 1 && self.try_excuse_hold(client, &key) {
+                    self.clients[client].waiting.0[at] = None;
+                    continue;
+                }
                 self.seen.longest_wait_ms = self.seen.longest_wait_ms.max(waited / 1_000);
                 if waited > SOON {
                     let session = self.clients[client].session.map(short).unwrap_or_default();
@@ -63,6 +72,25 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a push waits for the members of an old store, because a node that has died since has accepted it,
+    /// or may have accepted an earlier one.
+    fn try_excuse_hold(&mut self, client: usize, key: &PushKey) -> bool {
+        let Some(connection) = self.clients[client].connection else { return false };
+        let Connection { node, session, .. } = self.connections[connection];
+        let accepted = &self.truth.pushes.all[&(session, key.clone())].accepted;
+        let is_inherited =
+            accepted.iter().any(|id| self.index_of(id.origin).is_some_and(|by| self.is_gone(by)));
+        let core = self.core(node);
+        let lacks_earlier = core.replica().inbox(session).is_some_and(|it| it.lacks_before(key));
+        let is_held =
+            core.impediments().contains(Impediment::OldStore) && (is_inherited || lacks_earlier);
+        let pushed = self.truth.pushes.get_mut(session, key).expect("it was pushed");
+        if is_held && !std::mem::replace(&mut pushed.was_held, true) {
+            self.seen.excused_waits.cover(Excuse::OldStore);
+        }
+        is_held
     }
 
     /// Returns the pushes of a connected client that are to be acknowledged and to begin next, unless their handlers are busy.
@@ -99,7 +127,9 @@ impl World {
         };
         !loses_frames
             && self.alive().into_iter().all(|a| {
-                !self.nodes[a].leaving && (0..self.nodes.len()).all(|b| a == b || is_right(a, b))
+                self.is_awake(a)
+                    && !self.nodes[a].leaving
+                    && (0..self.nodes.len()).all(|b| a == b || is_right(a, b))
             })
     }
 }

@@ -27,10 +27,16 @@ pub(super) struct PushRecord {
     pub(super) died: usize,
     /// True if the last node that had stored it has died.
     pub(super) lost: bool,
+    /// True if only stores have had it for a while.
+    pub(super) was_only_on_disk: bool,
+    /// True if it has waited too long for the members of an old store.
+    pub(super) was_held: bool,
     /// Why a node has accepted it without an earlier push, if one has.
     pub(super) overtook: Option<Excuse>,
     /// The nodes whose handlers received it.
     pub(super) begun: Vec<usize>,
+    /// True if a node has stopped during its run, and has given that up.
+    pub(super) is_resigned: bool,
     /// The operations that record the return of a handler.
     pub(super) finished: Vec<MessageId>,
     /// What the node of each of these knew at that moment.
@@ -65,8 +71,11 @@ impl Pushes {
             copies: None,
             died: 0,
             lost: false,
+            was_only_on_disk: false,
+            was_held: false,
             overtook: None,
             begun: Vec::new(),
+            is_resigned: false,
             finished: Vec::new(),
             finished_knowing: Vec::new(),
         });

@@ -187,6 +187,7 @@ impl World {
                     self.connections[connection].unread.pop_front();
                     if !before {
                         self.say(|| format!("n{node} accepts {key} of {}", short(session)));
+                        self.check_work(node, true)?;
                         self.check_accepted_in_order(connection, &key)?;
                         let pushed = self.truth.pushes.get_mut(session, &key);
                         pushed.into_iter().for_each(|pushed| pushed.accepted.push(id));

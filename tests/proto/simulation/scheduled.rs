@@ -35,23 +35,22 @@ impl World {
         let name = self.dice.below(30).to_string();
         let (own, known) = (self.core(node).id(), self.core(node).replica().known().clone());
         let accepted = MessageId::new(own, known.get(own));
-        let same = self.truth.scheduled.iter_mut();
-        // If the node does not know of another message with this name, either of the two may win.
-        let mut is_replaced = false;
-        for older in same.filter(|it| it.topic == *topic && it.name == name) {
-            older.is_replaced = true;
-            is_replaced |= !known.covers(older.accepted);
-        }
         let (now, delay) = (self.instant(), self.dice.millis(0..4_000));
         let text = format!("later {}", self.truth.scheduled.len());
         let core = self.core_mut(node);
-        if accepted.seq.get().is_multiple_of(7) {
-            core.cancel_later(topic, &name, now).expect("the node is not leaving");
-            is_replaced = true;
-        } else {
-            let message = Message::text(&text);
-            let by = core.publish_later((topic, &name), &message, delay, None, now);
-            assert_eq!(by, Ok(accepted), "the message is small, and few wait");
+        let mut is_replaced = accepted.seq.get().is_multiple_of(7);
+        let by = match is_replaced {
+            true => core.cancel_later(topic, &name, now).map(|_| accepted),
+            false => core.publish_later((topic, &name), &Message::text(&text), delay, None, now),
+        };
+        let Some(by) = self.unless_stopped(node, by)? else { return Ok(()) };
+        assert_eq!(by, accepted);
+        // If the node does not know of another message with this name, either of the two may win.
+        for older in
+            self.truth.scheduled.iter_mut().filter(|it| it.topic == *topic && it.name == name)
+        {
+            older.is_replaced = true;
+            is_replaced |= !known.covers(older.accepted);
         }
         self.say(|| format!("n{node} will publish {text:?} in {delay:?}, by {accepted}"));
         self.truth.scheduled.push(Scheduled {
@@ -82,6 +81,7 @@ impl World {
         for entry in fresh {
             let (id, message) = (entry.id(), entry.message().clone());
             let cause = entry.cause().expect("it has a key").clone();
+            self.check_work(node, true)?;
             self.note_scheduled(node, &known, id, &message, &cause)?;
             let (topic, to) = (entry.topic().clone(), Recipients::Everyone);
             let promises = self.truth.promises(&topic, &to, &known);

@@ -50,6 +50,8 @@
 //! | S15 lent | a lent reader is woken for each new message, and each message that it reads is counted once |
 //! | | once the loan has ended, the core knows which messages the reader has read |
 //! | S16 soon | while the live nodes are linked, a client's next push is acknowledged and begins within 5 s |
+//! | S17 stopped | a node in a minority accepts and begins no push, and takes no message or write |
+//! | | one of two nodes refuses none |
 //!
 //! A death or a fork may repeat or reorder a push. `excusing.rs` decides when.
 //!
@@ -70,6 +72,7 @@
 //! | L7 scheduled | every message that was to be published later was published |
 //! | L8 present | each node shows exactly the people who are connected |
 //! | L9 written | on all nodes, each key of a map has its last write that any of them has known |
+//! | L10 able | no impediment remains, and each node misses exactly the dead members that no node has replaced |
 //!
 //! Pauses are shorter than `dead_kept`. The simulation does not cover failing disks, posts, and clocks that go wrong.
 //!
@@ -89,6 +92,7 @@ mod keyed;
 mod lending;
 mod links;
 mod maps;
+mod members;
 mod oracle;
 mod presence;
 mod push_latency;
@@ -153,6 +157,8 @@ pub(crate) struct EventCounts {
     pub(crate) left_alone: u64,
     /// Promises to a session whose join the publishing node did not know.
     pub(crate) late_promises: u64,
+    /// Messages and writes that nodes refused, because they had stopped.
+    pub(crate) refused: u64,
     /// Gaps that clients received.
     pub(crate) gaps: u64,
     /// Parts of snapshots that arrived.
@@ -189,6 +195,10 @@ pub(crate) struct EventCounts {
     pub(crate) excused_late_effects: ExcuseCounts,
     /// Sessions whose end was reported twice or never, by their excuses.
     pub(crate) excused_notices: ExcuseCounts,
+    /// Members that are missing although they were replaced, by their excuses.
+    pub(crate) excused_missing: ExcuseCounts,
+    /// Pushes that waited too long to begin, by their excuses.
+    pub(crate) excused_waits: ExcuseCounts,
 }
 
 impl EventCounts {
@@ -207,6 +217,7 @@ impl EventCounts {
         self.loaded += other.loaded;
         self.left_alone += other.left_alone;
         self.late_promises += other.late_promises;
+        self.refused += other.refused;
         self.gaps += other.gaps;
         self.snapshot_parts += other.snapshot_parts;
         self.resumed += other.resumed;
@@ -225,6 +236,8 @@ impl EventCounts {
         self.excused_lost_effects.add(&other.excused_lost_effects);
         self.excused_late_effects.add(&other.excused_late_effects);
         self.excused_notices.add(&other.excused_notices);
+        self.excused_missing.add(&other.excused_missing);
+        self.excused_waits.add(&other.excused_waits);
     }
 
     /// Adds what a node has counted.

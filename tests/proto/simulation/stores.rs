@@ -2,7 +2,10 @@
 
 use std::mem::{replace, take};
 
-use exosphere::proto::{Core, Position};
+use exosphere::{
+    id::NodeId,
+    proto::{Core, Position},
+};
 
 use super::{
     Checked,
@@ -16,6 +19,8 @@ pub(super) struct Disk {
     store: Store,
     /// The operations that the store has.
     stored: Position,
+    /// The nodes that have had it, the latest first.
+    pub(super) writers: Vec<NodeId>,
     is_writing: bool,
     /// True from the end of its node until another one starts from it.
     pub(super) is_kept: bool,
@@ -26,12 +31,13 @@ impl World {
     pub(super) fn load_disk(&mut self, core: &mut Core, predecessor: Option<usize>) -> Disk {
         let kept = predecessor.map(|node| &mut self.nodes[node].disk).filter(|disk| disk.is_kept);
         self.seen.loaded += u64::from(kept.is_some());
-        let Disk { store, stored, .. } = kept.map(take).unwrap_or_default();
+        let Disk { store, stored, mut writers, .. } = kept.map(take).unwrap_or_default();
+        writers.insert(0, core.id());
         if self.faults.has_stores {
             store.clone().load(core, self.instant());
             core.handle_disk();
         }
-        Disk { store, stored, ..Disk::default() }
+        Disk { store, stored, writers, ..Disk::default() }
     }
 
     pub(super) fn plan_write(&mut self, node: usize) {

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use exosphere::{
     id::{MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
-        AudienceKey, CloseReason, Core, CoreEvent, Ended, Entry, Gap, Lane, LiveTopic, Mark,
-        Position, PushQueue, SessionRecord, TopicKey, WatchKey, dice::Dice,
+        AudienceKey, CloseReason, Core, CoreEvent, Ended, Entry, Gap, Impediments, Lane, LiveTopic,
+        Mark, Position, PushQueue, Search, SessionRecord, Stage, TopicKey, WatchKey, dice::Dice,
     },
 };
 
@@ -95,6 +95,14 @@ pub(super) struct Node {
     pub(super) id: NodeId,
     /// The node's state machine, while the node is alive.
     pub(super) core: Option<Core>,
+    /// The number of its machine, which has one address.
+    pub(super) machine: usize,
+    /// True if it has a store, and is the first node to have that.
+    pub(super) has_new_store: bool,
+    /// True until it has found its cluster, or has given that up.
+    pub(super) is_searching: bool,
+    /// Its stage and its impediments at the last check of its members.
+    pub(super) condition: (Stage, Impediments),
     /// True if it accepts no more clients.
     pub(super) leaving: bool,
     /// Until when the node is paused. It keeps its memory.
@@ -144,6 +152,8 @@ pub(super) struct World {
     /// The requests for the fate of messages, by node and key.
     pub(super) asked: BTreeMap<(usize, WatchKey), MessageId>,
     pub(super) truth: GroundTruth,
+    /// The last member that has crashed without a successor, and how many nodes had started by then.
+    pub(super) unreplaced: Option<(usize, usize)>,
     pub(super) fault_log: FaultLog<usize>,
     /// For each session, the nodes that were apart from its owner while they had it too.
     pub(super) forks: BTreeMap<SessionId, BTreeSet<usize>>,
@@ -178,6 +188,7 @@ impl World {
             map: topic("/map"),
             asked: BTreeMap::new(),
             truth: GroundTruth::default(),
+            unreplaced: None,
             fault_log: FaultLog::default(),
             forks: BTreeMap::new(),
             trace,
@@ -292,6 +303,13 @@ impl World {
         }
         core.set_calendar(TODAY + Duration::from_micros(self.now), self.instant());
         core.set_channel_topics(|topic| topic.starts_with("/channel/"));
+        let keeps_machine = |node: &usize| {
+            !self.is_alive(*node)
+                && (self.nodes[*node].disk.is_kept || id.to_bits().is_multiple_of(2))
+        };
+        let machine = predecessor
+            .filter(keeps_machine)
+            .map_or(self.nodes.len(), |node| self.nodes[node].machine);
         let disk = self.load_disk(&mut core, predecessor);
         let audience = core.enter_audience(Some(&self.topics[0]), self.instant());
         let core = Some(core);
@@ -307,6 +325,10 @@ impl World {
         self.nodes.push(Node {
             id,
             core,
+            machine,
+            has_new_store: self.faults.has_stores && disk.writers.len() == 1,
+            is_searching: true,
+            condition: (Stage::Meeting, Impediments::NONE),
             leaving: false,
             paused_until: 0,
             backlog: Vec::new(),
@@ -322,7 +344,11 @@ impl World {
             last_check,
         });
         self.plan_within(4_000, PlannedEvent::Listen { node });
-        self.plan(0, PlannedEvent::Write { node });
+        let (writers, facts, now) =
+            (self.nodes[node].disk.writers.clone(), self.member_facts(node), self.instant());
+        let core = self.core_mut(node);
+        core.handle_search(Search { is_going_on: true, is_too_small: false }, now);
+        core.replace_writer(&writers[1..], &facts, now);
         self.say(|| format!("n{node} starts as {id}, after {predecessor:?}"));
     }
 
@@ -440,7 +466,9 @@ impl World {
             PlannedEvent::Farewell { node } => {
                 if self.is_alive(node) {
                     let now = self.instant();
-                    self.core_mut(node).flush_progress(now);
+                    let core = self.core_mut(node);
+                    core.mark_member_left(core.id(), now);
+                    core.flush_progress(now);
                     self.write_store(node)?;
                     self.pump(node);
                     self.note_death(node);
