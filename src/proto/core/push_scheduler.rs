@@ -179,6 +179,11 @@ impl Core {
         if let Some(runner) = self.replica.take_runner(session, key)
             && self.is_able_to(Act::Record)
         {
+            // Nothing else reports a push of the session's own queue a second time.
+            let push = self.replica.open_push(session, key);
+            if push.is_some_and(|push| self.queue_of(push) == PushQueue::Session) {
+                self.held_queues.insert(session, PushQueue::Session);
+            }
             let key = CallMark::Resigned(runner).key();
             self.commit(Op::Handled { session, key, outcome: None }, now);
         }
