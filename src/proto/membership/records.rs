@@ -44,6 +44,8 @@ pub(crate) struct MemberRecords {
     met: BTreeSet<NodeId>,
     /// Since when each vacant place has lacked its member.
     vacant_since: SmallMap<NodeId, Instant>,
+    /// The absent members that this node has learned of first, until it has chosen its place.
+    absent_at_start: BTreeSet<NodeId>,
     /// The addresses of this node and of its live peers.
     addrs: SmallMap<NodeId, String>,
     /// The number of this node's departure, from the start of its drain. Nodes that drain together get the same.
@@ -121,6 +123,7 @@ impl MemberRecords {
             own_record: None,
             met: BTreeSet::new(),
             vacant_since: SmallMap::new(),
+            absent_at_start: BTreeSet::new(),
             addrs: SmallMap::new(),
             own_departure: None,
         }
@@ -156,6 +159,10 @@ impl MemberRecords {
             (entry.place(), self.vacant_since.get(&entry.place()).copied().unwrap_or(first_seen))
         });
         self.vacant_since = since.collect();
+        if self.own_record.is_none() && self.absent_at_start.is_empty() {
+            let never_met = self.vacancies(liveness).filter(|entry| !self.met.contains(&entry.id));
+            self.absent_at_start = never_met.map(|entry| entry.id).collect();
+        }
     }
 
     /// Notes that this node has begun to drain.
@@ -214,7 +221,7 @@ impl MemberRecords {
     }
 
     /// Chooses this node's place. A node without a predecessor takes a free place of a member that it has never met. If
-    /// a live member has a better right to its place, it takes any free one.
+    /// a live member has a better right to its place, or has taken that place first, it takes any free one.
     pub(super) fn choose_place(&mut self, liveness: &Liveness) {
         let place = self.own_record.as_ref().and_then(|record| record.place);
         let is_rival = |other: Entry<'_>| {
@@ -224,8 +231,10 @@ impl MemberRecords {
         if place.is_some() && !self.members().any(is_rival) {
             return;
         }
+        let is_replaced = |node: &NodeId| !self.all.contains_key(node) && !self.met.contains(node);
+        let is_overtaken = place.is_some() || self.absent_at_start.iter().any(is_replaced);
         let free = self.entries().filter(|entry| {
-            let is_eligible = place.is_some() || !self.met.contains(&entry.id);
+            let is_eligible = is_overtaken || !self.met.contains(&entry.id);
             entry.record.state != Standing::Present
                 && self.is_free(entry.place(), liveness)
                 && is_eligible
@@ -236,6 +245,7 @@ impl MemberRecords {
         let last = last.map(|entry| (entry.id, entry.place()));
         let record = self.own_record.get_or_insert_default();
         (record.predecessor, record.place) = last.unzip();
+        self.absent_at_start.clear();
     }
 
     /// Removes the absent members whose place this node has.
