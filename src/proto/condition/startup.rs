@@ -31,6 +31,8 @@ pub(crate) struct Startup {
     state: State,
     /// The most peers that the node has had at one time.
     most_peers: usize,
+    /// True once it has caught up with a peer, and so knows the members.
+    knows_members: bool,
     /// How many operations the node has given up, until the driver takes that number.
     pub(super) given_up: Option<u64>,
 }
@@ -122,10 +124,11 @@ impl Startup {
     /// another, up to `MAX_ROUNDS`.
     ///
     /// It gives up what only dead peers had. But if it has had two or more peers, and has lost them all, it is more
-    /// likely cut off, and waits.
+    /// likely cut off, and waits. A node that knows the members need not guess that, because a minority stops anyway.
     pub(super) fn advance(&mut self, facts: &StartupFacts, now: Instant) {
         self.most_peers = self.most_peers.max(facts.peers);
-        let may_give_up = facts.peers > 0 || self.most_peers < 2 || facts.allows_split_brain;
+        let seems_cut_off = facts.peers == 0 && self.most_peers >= 2 && !self.knows_members;
+        let may_give_up = !seems_cut_off || facts.allows_split_brain;
         loop {
             self.state = match &mut self.state {
                 State::Done => return,
@@ -141,6 +144,7 @@ impl Startup {
                 }
                 State::Behind(round) => {
                     if round.try_finish(facts, now) {
+                        self.knows_members = true;
                         round.next(facts, now)
                     } else if may_give_up && now >= round.last_obtainable_at + LONGEST_STALL {
                         self.given_up = Some(round.lacks);
