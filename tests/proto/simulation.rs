@@ -32,32 +32,32 @@ use sim::{EventCounts, Failure, Summary};
 
 /// How many repeated pushes each excuse may cover in 100 seeds.
 const CEILINGS_OF_REPEATS: Ceilings =
-    &[(Excuse::NodeDied, 190), (Excuse::Fork, 300), (Excuse::NodeStopped, 1000)];
+    &[(Excuse::NodeDied, 190), (Excuse::Fork, 300), (Excuse::NodeStopped, 25)];
 
 /// How many pushes that run out of order each excuse may cover in 100 seeds.
 const CEILINGS_OF_REORDERINGS: Ceilings =
-    &[(Excuse::NodeDied, 30), (Excuse::Fork, 90), (Excuse::OldStore, 1000)];
+    &[(Excuse::NodeDied, 30), (Excuse::Fork, 90), (Excuse::OldStore, 40)];
 
 /// How many lost pushes each excuse may cover in 100 seeds.
 const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 500)];
 
 /// How many messages and joins may be lost without a gap in 100 seeds.
-const CEILINGS_OF_SILENCES: Ceilings = &[(Excuse::OnlyCopyLost, 1000), (Excuse::JoinLost, 1000)];
+const CEILINGS_OF_SILENCES: Ceilings = &[(Excuse::OnlyCopyLost, 500), (Excuse::JoinLost, 5)];
 
 /// How many effects of closed sessions' pushes may be lost in 100 seeds.
-const CEILINGS_OF_LOST_EFFECTS: Ceilings = &[(Excuse::OnlyCopyLost, 1000)];
+const CEILINGS_OF_LOST_EFFECTS: Ceilings = &[(Excuse::OnlyCopyLost, 40)];
 
 /// How many effects may arrive after those of later pushes in 100 seeds.
-const CEILINGS_OF_LATE_EFFECTS: Ceilings = &[(Excuse::NodeDied, 1000)];
+const CEILINGS_OF_LATE_EFFECTS: Ceilings = &[(Excuse::NodeDied, 2)];
 
 /// For how many sessions the notice of their end may be missing or repeated in 100 seeds.
-const CEILINGS_OF_NOTICES: Ceilings = &[(Excuse::NodeDied, 1000), (Excuse::Fork, 1000)];
+const CEILINGS_OF_NOTICES: Ceilings = &[(Excuse::NodeDied, 8), (Excuse::Fork, 2)];
 
 /// How many members may be missing in 100 seeds, although they were replaced.
-const CEILINGS_OF_MISSING: Ceilings = &[(Excuse::GoodbyeLost, 1000), (Excuse::NodeDied, 1000)];
+const CEILINGS_OF_MISSING: Ceilings = &[(Excuse::GoodbyeLost, 4), (Excuse::NodeDied, 4)];
 
 /// How many pushes may wait for over 5 s in 100 seeds.
-const CEILINGS_OF_WAITS: Ceilings = &[(Excuse::OldStore, 1000)];
+const CEILINGS_OF_WAITS: Ceilings = &[(Excuse::OldStore, 10)];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {

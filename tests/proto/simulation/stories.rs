@@ -2,13 +2,13 @@
 //!
 //! Method: each story has only the steps that the fault needs, on nodes with default settings.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use exosphere::{
     id::{Cause, MessageId, NodeId, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, Budget, CloseReason, Core, CoreLimits, Explanation, History, Holder,
-        InTopic, Lane, Outcome, Push, Recipients, What,
+        AttachmentKey, Budget, CloseReason, Core, CoreEvent, CoreLimits, Explanation, History,
+        Holder, Impediments, InTopic, Lane, MemberFacts, Outcome, Push, Recipients, Search, What,
     },
 };
 
@@ -164,6 +164,61 @@ fn runs_again_in_a_partition_of_three(handler: impl Fn(&mut Story, MessageId)) -
     story.0.core(C).begin_push(SESSION, now).is_some()
 }
 
+#[test]
+fn a_push_that_a_stopped_node_has_given_up_begins_again_when_it_goes_on() {
+    let mut story = Story::new(&[A, B, C]);
+    story.pass_as_members(1, None);
+    let client = story.attach(A);
+    story.begin_call(A, client);
+    for peer in [B, C] {
+        story.0.cut(A, peer);
+        story.0.declare_dead(A, peer);
+    }
+    let now = story.0.now;
+    story.0.core(A).resign_push(SESSION, &call(), now);
+    story.0.take_events(A);
+
+    story.0.link(A, B);
+    story.0.link(A, C);
+    story.pass_as_members(1, None);
+
+    assert!(story.0.take_events(A).iter().any(|event| matches!(event, CoreEvent::Pushed { .. })));
+}
+
+/// The slow successor of `C` meets `B`, and the successor of `B` takes the place of `C`.
+#[test]
+fn no_member_stays_missing_if_two_successors_overtake_each_other() {
+    let [slow, fast] = [4, 13].map(NodeId::from_bits);
+    let mut story = Story::new(&[A, B, C]);
+    story.pass_as_members(1, None);
+    for (dead, successor) in [(C, slow), (B, fast)] {
+        story.kill(dead);
+        story.start(successor);
+        story.pass_as_members(2, Some(slow));
+    }
+
+    story.pass_as_members(2, None);
+
+    let now = story.0.now;
+    assert_eq!(story.0.core(A).missing_members(now), []);
+}
+
+/// `C` replaces `B` before the link to that one has ended, and dies too.
+#[test]
+fn the_survivor_of_two_ends_its_start_although_it_has_had_two_links() {
+    let mut story = Story::new(&[A, B]);
+    story.pass_as_members(1, None);
+    story.0.cores.insert(C, Core::new(C, CoreLimits::default()));
+    story.publish_once(C);
+    story.0.link(A, C);
+    story.kill(B);
+    story.kill(C);
+
+    story.pass_as_members(20, None);
+
+    assert_eq!(story.0.core(A).impediments(), Impediments::NONE);
+}
+
 fn topic() -> TopicName {
     TopicName::parse("/a").unwrap()
 }
@@ -176,14 +231,26 @@ struct Story(Driver);
 
 impl Story {
     fn new(nodes: &[NodeId]) -> Self {
-        let mut driver = Driver::new();
-        for (at, &node) in nodes.iter().enumerate() {
-            driver.cores.insert(node, Core::new(node, CoreLimits::default()));
-            for &earlier in &nodes[..at] {
-                driver.link(earlier, node);
-            }
+        let mut story = Self(Driver::new());
+        for &node in nodes {
+            story.start(node);
         }
-        Self(driver)
+        story
+    }
+
+    fn start(&mut self, node: NodeId) {
+        let peers = self.0.nodes();
+        self.0.cores.insert(node, Core::new(node, CoreLimits::default()));
+        for peer in peers {
+            self.0.link(peer, node);
+        }
+    }
+
+    fn kill(&mut self, node: NodeId) {
+        self.0.cores.remove(&node);
+        for peer in self.0.nodes() {
+            self.0.partition(peer, node);
+        }
     }
 
     fn attach(&mut self, node: NodeId) -> AttachmentKey {
@@ -231,13 +298,32 @@ impl Story {
 
     fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds * 10 {
-            self.0.now += Duration::from_millis(100);
-            for node in self.0.nodes() {
-                self.0.run_timer(node);
+            self.step();
+        }
+    }
+
+    /// Lets time pass in which the nodes check their members. The last digit of a node's id is its address.
+    fn pass_as_members(&mut self, seconds: u64, unadmitted: Option<NodeId>) {
+        let addr = |node: NodeId| SocketAddr::from(([127, 0, 0, 1], node.to_bits() as u16 % 10));
+        let addrs = Vec::from_iter(self.0.nodes().into_iter().map(|node| (node, addr(node))));
+        for _ in 0..seconds * 10 {
+            for (&node, core) in &mut self.0.cores {
+                let facts =
+                    MemberFacts { addrs: addrs.clone(), is_admitted: unadmitted != Some(node) };
+                core.handle_search(Search::default(), self.0.now);
+                core.check_members(&facts, self.0.now);
             }
-            for wire in self.0.wires() {
-                self.deliver(wire);
-            }
+            self.step();
+        }
+    }
+
+    fn step(&mut self) {
+        self.0.now += Duration::from_millis(100);
+        for node in self.0.nodes() {
+            self.0.run_timer(node);
+        }
+        for wire in self.0.wires() {
+            self.deliver(wire);
         }
     }
 
