@@ -152,10 +152,7 @@ impl World {
         }
         let topic = self.dice.below(self.topics.len());
         let topic = self.topics[topic].clone();
-        // The application publishes on any node, also on one without clients.
-        let publisher =
-            self.dice.pick(&self.alive()).filter(|&any| self.is_awake(any) && !self.is_gone(any));
-        let publisher = publisher.filter(|_| self.dice.chance(200)).unwrap_or(node);
+        let publisher = self.some_publisher(node);
         match Action::ALL[chosen] {
             Action::Publish => self.publish(publisher, &topic, Recipients::Everyone),
             Action::PublishToSome => {
@@ -183,12 +180,7 @@ impl World {
             Action::Schedule => self.schedule(publisher, &topic),
             Action::WriteMap => self.write_map(publisher),
             Action::GoAway => {
-                self.clients[client].away_until = self.now + self.dice.between(1, 12) * 1_000_000;
-                if self.dice.chance(300) {
-                    self.clients[client].run =
-                        ClientRun::new(&mut self.dice, self.faults.has_channels);
-                }
-                self.disconnect(connection);
+                self.go_away(client, connection);
                 Ok(())
             }
             Action::Burst => {
@@ -459,6 +451,22 @@ impl World {
     /// Returns whether two clients compete for a session.
     pub(super) fn is_shared(&self, session: SessionId) -> bool {
         self.clients.iter().filter(|client| client.session == Some(session)).count() > 1
+    }
+
+    /// Makes a client stay away for a while. It may return as a new run.
+    fn go_away(&mut self, client: usize, connection: usize) {
+        self.clients[client].away_until = self.now + self.dice.between(1, 12) * 1_000_000;
+        if self.dice.chance(300) {
+            self.clients[client].run = ClientRun::new(&mut self.dice, self.faults.has_channels);
+        }
+        self.disconnect(connection);
+    }
+
+    /// Mostly returns the node of a client. But the application also publishes on nodes without clients.
+    fn some_publisher(&mut self, node: usize) -> usize {
+        let any = self.dice.pick(&self.alive());
+        let any = any.filter(|&any| self.is_awake(any) && !self.is_gone(any));
+        any.filter(|_| self.dice.chance(200)).unwrap_or(node)
     }
 
     fn some_recipients(&mut self, publisher: SessionId) -> Recipients {

@@ -63,7 +63,10 @@ impl World {
                 self.seen.left_alone += u64::from(alive.len() == 2);
                 return self.crash(a);
             }
-            FaultKind::PowerCut if self.faults.has_stores => {
+            // More than two would leave the nodes no time for other faults.
+            FaultKind::PowerCut
+                if self.faults.has_stores && self.nodes.len() < 3 * self.faults.nodes =>
+            {
                 return alive.into_iter().try_for_each(|node| self.crash(node));
             }
             FaultKind::Pause => self.pause_node(a),
