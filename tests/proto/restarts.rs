@@ -46,7 +46,7 @@ use excuses::{Ceilings, Excuse, ExcuseCounts};
 use nodes::Plan;
 
 /// How many messages may be missed or repeated in 100 seeds, because a wrong clock has dated them.
-const CEILINGS: Ceilings = &[(Excuse::WrongClock, 1000)];
+const CEILINGS: Ceilings = &[(Excuse::WrongClock, 120)];
 
 #[test]
 fn what_is_kept_does_not_depend_on_restarts() {
