@@ -187,9 +187,9 @@ fn a_call_is_inherited_only_if_a_lost_node_may_have_begun_it() {
 }
 
 #[test]
-fn a_push_that_has_passed_an_open_one_counts_as_handled() {
+fn a_push_that_has_begun_or_has_passed_a_waiting_one_counts_as_handled() {
     let mut story = Story::new();
-    for (channel, number) in [(1, 1), (0, 2), (1, 3)] {
+    for (channel, number) in [(0, 1), (0, 2), (1, 3)] {
         story.push(channel, key(number));
     }
     story.run_all_calls(1);
