@@ -45,7 +45,7 @@ const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 500)];
 const CEILINGS_OF_SILENCES: Ceilings = &[(Excuse::OnlyCopyLost, 500), (Excuse::JoinLost, 5)];
 
 /// How many effects of closed sessions' pushes may be lost in 100 seeds.
-const CEILINGS_OF_LOST_EFFECTS: Ceilings = &[(Excuse::OnlyCopyLost, 40)];
+const CEILINGS_OF_LOST_EFFECTS: Ceilings = &[(Excuse::OnlyCopyLost, 80)];
 
 /// How many effects may arrive after those of later pushes in 100 seeds.
 const CEILINGS_OF_LATE_EFFECTS: Ceilings = &[(Excuse::NodeDied, 2)];

@@ -126,9 +126,9 @@ impl World {
         let surplus = (self.alive().len() + missing.len()).saturating_sub(self.faults.nodes);
         // The successor of a node that leaves may meet it, and then takes a new place.
         let left = self.nodes.iter().filter(|node| node.leaving).count();
-        // So does a node on a new disk that dies before it knows who is missing. Its store keeps that place.
+        // So does a node that starts empty, and dies before it knows who is missing.
         let later = &self.nodes[self.faults.nodes..];
-        let died = later.iter().filter(|node| node.has_new_store && node.core.is_none()).count();
+        let died = later.iter().filter(|node| node.started_empty && node.core.is_none()).count();
         if surplus > left + died {
             return violated("L10 able", format!("{missing:?} are missing, {surplus} too many"));
         }

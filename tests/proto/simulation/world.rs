@@ -97,8 +97,8 @@ pub(super) struct Node {
     pub(super) core: Option<Core>,
     /// The number of its machine, which has one address.
     pub(super) machine: usize,
-    /// True if it has a store, and is the first node to have that.
-    pub(super) has_new_store: bool,
+    /// True unless it has started from the store of another node.
+    pub(super) started_empty: bool,
     /// True until it has found its cluster, or has given that up.
     pub(super) is_searching: bool,
     /// Its stage and its impediments at the last check of its members.
@@ -326,7 +326,7 @@ impl World {
             id,
             core,
             machine,
-            has_new_store: self.faults.has_stores && disk.writers.len() == 1,
+            started_empty: disk.writers.len() == 1,
             is_searching: true,
             condition: (Stage::Meeting, Impediments::NONE),
             leaving: false,
