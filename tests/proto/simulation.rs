@@ -12,11 +12,14 @@
 //! | `LINES=n` | prints this many steps of a failed run; 40 by default |
 
 mod ceilings;
+mod driver;
 mod excuses;
 mod faults;
 mod seeds;
 #[path = "simulation/sim.rs"]
 mod sim;
+#[path = "simulation/stories.rs"]
+mod stories;
 
 use std::{
     env,
@@ -28,13 +31,33 @@ use excuses::{Ceilings, Excuse};
 use sim::{EventCounts, Failure, Summary};
 
 /// How many repeated pushes each excuse may cover in 100 seeds.
-const CEILINGS_OF_REPEATS: Ceilings = &[(Excuse::NodeDied, 190), (Excuse::Fork, 300)];
+const CEILINGS_OF_REPEATS: Ceilings =
+    &[(Excuse::NodeDied, 190), (Excuse::Fork, 300), (Excuse::NodeStopped, 25)];
 
 /// How many pushes that run out of order each excuse may cover in 100 seeds.
-const CEILINGS_OF_REORDERINGS: Ceilings = &[(Excuse::NodeDied, 30), (Excuse::Fork, 90)];
+const CEILINGS_OF_REORDERINGS: Ceilings =
+    &[(Excuse::NodeDied, 30), (Excuse::Fork, 90), (Excuse::OldStore, 40)];
 
 /// How many lost pushes each excuse may cover in 100 seeds.
 const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 500)];
+
+/// How many messages and joins may be lost without a gap in 100 seeds.
+const CEILINGS_OF_SILENCES: Ceilings = &[(Excuse::OnlyCopyLost, 500), (Excuse::JoinLost, 5)];
+
+/// How many effects of closed sessions' pushes may be lost in 100 seeds.
+const CEILINGS_OF_LOST_EFFECTS: Ceilings = &[(Excuse::OnlyCopyLost, 80)];
+
+/// How many effects may arrive after those of later pushes in 100 seeds.
+const CEILINGS_OF_LATE_EFFECTS: Ceilings = &[(Excuse::NodeDied, 2)];
+
+/// For how many sessions the notice of their end may be missing or repeated in 100 seeds.
+const CEILINGS_OF_NOTICES: Ceilings = &[(Excuse::NodeDied, 8), (Excuse::Fork, 2)];
+
+/// How many members may be missing in 100 seeds, although they were replaced.
+const CEILINGS_OF_MISSING: Ceilings = &[(Excuse::GoodbyeLost, 4), (Excuse::NodeDied, 4)];
+
+/// How many pushes may wait for over 5 s in 100 seeds.
+const CEILINGS_OF_WAITS: Ceilings = &[(Excuse::OldStore, 10)];
 
 #[expect(clippy::disallowed_methods, reason = "the simulation needs an instant to count from")]
 fn run(seed: u64) -> Result<Summary, Box<Failure>> {
@@ -72,25 +95,20 @@ fn every_promise_is_kept_under_random_faults() {
     if let Some(failure) = failures.first() {
         panic!("{} of {count} seeds failed, first {failure}", failures.len());
     }
-    assert!(seen.lent > 0 || count < 20, "no message was read from a live topic");
+    let EventCounts { lent, calls, map_writes, loaded, left_alone, late_promises, refused, .. } =
+        seen;
+    let is_too_kind =
+        [lent, calls, map_writes, loaded, left_alone, late_promises, refused].contains(&0);
+    assert!(!is_too_kind || count < 50, "an important event has never happened");
     seen.excused_repeats.check(count as u64, CEILINGS_OF_REPEATS);
     seen.excused_reorderings.check(count as u64, CEILINGS_OF_REORDERINGS);
     seen.excused_losses.check(count as u64, CEILINGS_OF_LOSSES);
-}
-
-#[test]
-fn a_private_message_waits_for_a_recipient_that_leaves_and_joins_again() {
-    run(350).expect("no rule is broken");
-}
-
-#[test]
-fn an_acknowledgement_is_written_just_after_a_late_peer_has_caught_up() {
-    run(772).expect("no rule is broken");
-}
-
-#[test]
-fn a_session_that_rejoined_on_a_node_that_died_is_not_said_to_have_left() {
-    run(1817).expect("no rule is broken");
+    seen.excused_silences.check(count as u64, CEILINGS_OF_SILENCES);
+    seen.excused_lost_effects.check(count as u64, CEILINGS_OF_LOST_EFFECTS);
+    seen.excused_late_effects.check(count as u64, CEILINGS_OF_LATE_EFFECTS);
+    seen.excused_notices.check(count as u64, CEILINGS_OF_NOTICES);
+    seen.excused_missing.check(count as u64, CEILINGS_OF_MISSING);
+    seen.excused_waits.check(count as u64, CEILINGS_OF_WAITS);
 }
 
 #[test]

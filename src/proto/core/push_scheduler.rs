@@ -175,10 +175,15 @@ impl Core {
     }
 
     /// Gives up this node's run of a push, so that the session's owner can begin the push again.
-    pub(crate) fn resign_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
+    pub fn resign_push(&mut self, session: SessionId, key: &PushKey, now: Instant) {
         if let Some(runner) = self.replica.take_runner(session, key)
             && self.is_able_to(Act::Record)
         {
+            // Nothing else reports a push of the session's own queue a second time.
+            let push = self.replica.open_push(session, key);
+            if push.is_some_and(|push| self.queue_of(push) == PushQueue::Session) {
+                self.held_queues.insert(session, PushQueue::Session);
+            }
             let key = CallMark::Resigned(runner).key();
             self.commit(Op::Handled { session, key, outcome: None }, now);
         }

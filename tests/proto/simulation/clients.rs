@@ -7,7 +7,7 @@ use exosphere::{
     Message,
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     proto::{
-        AttachmentKey, Batch, CloseReason, Detachment, Entry, Holder, Loan, Mark, Position,
+        Act, AttachmentKey, Batch, CloseReason, Detachment, Entry, Holder, Loan, Mark, Position,
         Recipients, Stamp, TopicKey,
     },
 };
@@ -97,10 +97,11 @@ enum Action {
     Withdraw,
     PublishOnce,
     Schedule,
+    WriteMap,
 }
 
 impl Action {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
         Self::Publish,
         Self::PublishToSome,
         Self::Send,
@@ -116,6 +117,7 @@ impl Action {
         Self::Withdraw,
         Self::PublishOnce,
         Self::Schedule,
+        Self::WriteMap,
     ];
 }
 
@@ -150,8 +152,9 @@ impl World {
         }
         let topic = self.dice.below(self.topics.len());
         let topic = self.topics[topic].clone();
+        let publisher = self.some_publisher(node);
         match Action::ALL[chosen] {
-            Action::Publish => self.publish(node, &topic, Recipients::Everyone),
+            Action::Publish => self.publish(publisher, &topic, Recipients::Everyone),
             Action::PublishToSome => {
                 let to = self.some_recipients(session);
                 self.publish(node, &topic, to)
@@ -174,13 +177,10 @@ impl World {
             Action::Share => self.share(client),
             Action::Withdraw => self.withdraw(node, session, &topic),
             Action::PublishOnce => self.publish_once(node, &topic),
-            Action::Schedule => self.schedule(node, &topic),
+            Action::Schedule => self.schedule(publisher, &topic),
+            Action::WriteMap => self.write_map(publisher),
             Action::GoAway => {
-                self.clients[client].away_until = self.now + self.dice.between(1, 12) * 1_000_000;
-                if self.dice.chance(300) {
-                    self.clients[client].run = ClientRun::new(&mut self.dice);
-                }
-                self.disconnect(connection);
+                self.go_away(client, connection);
                 Ok(())
             }
             Action::Burst => {
@@ -348,7 +348,10 @@ impl World {
 
     fn attach(&mut self, client: usize) -> Checked {
         let mut nodes = self.alive();
-        nodes.retain(|&node| !self.nodes[node].leaving && self.is_awake(node));
+        let admits = |node| {
+            [Act::Admit, Act::Stay].iter().all(|&act| self.core(node).may(act, self.instant()))
+        };
+        nodes.retain(|&node| self.is_awake(node) && admits(node));
         let Some(node) = self.dice.pick(&nodes) else {
             return Ok(());
         };
@@ -366,9 +369,6 @@ impl World {
             format!("client {client} attaches {how} to n{node} as {}, #{number}", short(session))
         });
         self.seen.resumed += u64::from(attached.resumed);
-        if self.truth.closed.contains(&session) {
-            self.truth.revived.insert(session);
-        }
         self.connections.push(Connection {
             node,
             key,
@@ -416,7 +416,11 @@ impl World {
             return Ok(());
         }
         self.core_mut(node).set_away(key, true);
-        self.attach(client)
+        self.attach(client)?;
+        if self.clients[client].connection == Some(connection) {
+            self.disconnect(connection); // No node has admitted the poll.
+        }
+        Ok(())
     }
 
     fn disconnect(&mut self, connection: usize) {
@@ -449,6 +453,22 @@ impl World {
         self.clients.iter().filter(|client| client.session == Some(session)).count() > 1
     }
 
+    /// Makes a client stay away for a while. It may return as a new run.
+    fn go_away(&mut self, client: usize, connection: usize) {
+        self.clients[client].away_until = self.now + self.dice.between(1, 12) * 1_000_000;
+        if self.dice.chance(300) {
+            self.clients[client].run = ClientRun::new(&mut self.dice, self.faults.has_channels);
+        }
+        self.disconnect(connection);
+    }
+
+    /// Mostly returns the node of a client. But the application also publishes on nodes without clients.
+    fn some_publisher(&mut self, node: usize) -> usize {
+        let any = self.dice.pick(&self.alive());
+        let any = any.filter(|&any| self.is_awake(any) && !self.is_gone(any));
+        any.filter(|_| self.dice.chance(200)).unwrap_or(node)
+    }
+
     fn some_recipients(&mut self, publisher: SessionId) -> Recipients {
         let others: Vec<_> = self.clients.iter().filter_map(|client| client.session).collect();
         let (a, b) = (self.dice.pick(&others), self.dice.pick(&others));
@@ -466,7 +486,7 @@ impl World {
         let message = self.some_message();
         let now = self.instant();
         let published = self.core_mut(node).publish(topic, to.clone(), message.clone(), now);
-        let id = published.expect("the message is small and has few recipients");
+        let Some(id) = self.unless_stopped(node, published)? else { return Ok(()) };
         self.say(|| format!("n{node} publishes {} in {topic} for {to:?}", brief_id(id)));
         let topic = topic.clone();
         let published = Published { topic, to, message, promises, known, cause: None };
@@ -513,6 +533,13 @@ impl World {
         if self.core(node).replica().applied().covers(at) {
             self.say(|| format!("session {} joins {topic} on n{node}", short(session)));
             self.truth.step((session, topic), (at, stamp), true, before);
+            let known = self.core(node).replica().known().clone();
+            let is_restoring = self.core(node).is_restoring();
+            // A node that restores a snapshot already knows more than its position says.
+            for other in self.alive().into_iter().filter(|_| !is_restoring) {
+                let origin = self.nodes[other].id;
+                self.truth.promise_earlier((session, topic), origin, known.get(origin));
+            }
         }
         self.after(node)
     }
@@ -545,6 +572,7 @@ impl World {
             return Ok(());
         }
         self.truth.closed.insert(session);
+        self.truth.closers.entry(session).or_default().insert(node);
         let now = self.instant();
         if self.dice.chance(500) {
             self.say(|| format!("the client of session {} closes it", short(session)));
@@ -559,6 +587,7 @@ impl World {
         let node = self.dice.pick(&awake).unwrap_or(node);
         self.say(|| format!("n{node} closes session {}", short(session)));
         self.truth.cut_off.insert(session);
+        self.truth.closers.entry(session).or_default().insert(node);
         self.core_mut(node).close(session, CloseReason::Application, now);
         self.after(node)
     }

@@ -1,8 +1,10 @@
 //! Faults of nodes and links.
 
+use exosphere::proto::Impediment;
+
 use super::{
     Checked,
-    world::{PlannedEvent, SECOND, World},
+    world::{Micros, PlannedEvent, SECOND, World},
 };
 
 /// A fault of a node or a link.
@@ -14,30 +16,29 @@ pub(super) enum FaultKind {
     Leave,
     Partition,
     Pause,
+    PowerCut,
     Reset,
     Slow,
     Suspect,
 }
 
 impl FaultKind {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Crash,
         Self::Cut,
         Self::CutOneWay,
         Self::Leave,
         Self::Partition,
         Self::Pause,
+        Self::PowerCut,
         Self::Reset,
         Self::Slow,
         Self::Suspect,
     ];
 }
 
-/// Minimum number of nodes that a fault leaves alive.
-const FEWEST: usize = 2;
-
-/// Maximum number of nodes at a time.
-const MOST: usize = 5;
+/// How long a node takes to leave.
+const LEAVES_WITHIN: Micros = 400_000;
 
 impl World {
     /// Causes a random fault, and plans the next one.
@@ -56,9 +57,18 @@ impl World {
             return Ok(());
         };
         let kind = FaultKind::ALL[kind];
-        let is_last = alive.len() <= FEWEST;
+        let is_last = alive.len() <= if self.faults.nodes == 2 { 1 } else { 2 };
         match kind {
-            FaultKind::Crash if !is_last => return self.crash(a),
+            FaultKind::Crash if !is_last => {
+                self.seen.left_alone += u64::from(alive.len() == 2);
+                return self.crash(a);
+            }
+            // More than two would leave the nodes no time for other faults.
+            FaultKind::PowerCut
+                if self.faults.has_stores && self.nodes.len() < 3 * self.faults.nodes =>
+            {
+                return alive.into_iter().try_for_each(|node| self.crash(node));
+            }
             FaultKind::Pause => self.pause_node(a),
             FaultKind::Leave if !is_last && self.is_awake(a) => return self.leave_cluster(a),
             FaultKind::Partition => self.partition(&alive),
@@ -76,7 +86,9 @@ impl World {
 
     fn crash(&mut self, node: usize) -> Checked {
         self.say(|| format!("n{node} crashes"));
-        self.plan_successor();
+        if !self.nodes[node].leaving {
+            self.plan_successor(node);
+        }
         self.end_node(node)
     }
 
@@ -96,6 +108,18 @@ impl World {
         }
         self.say(|| format!("n{node} leaves"));
         self.nodes[node].leaving = true;
+        let now = self.instant();
+        self.core_mut(node).set_impediment(Impediment::Draining, true, now);
+        self.send_clients_away(node)?;
+        // The node waits only for a fixed time. Operations that it has not sent by then are lost, as in a
+        // crash.
+        self.plan(300_000, PlannedEvent::Farewell { node });
+        self.plan(LEAVES_WITHIN, PlannedEvent::Depart { node });
+        self.plan_successor(node);
+        Ok(())
+    }
+
+    pub(super) fn send_clients_away(&mut self, node: usize) -> Checked {
         for connection in 0..self.connections.len() {
             if self.connections[connection].node == node && self.connections[connection].server_open
             {
@@ -103,18 +127,27 @@ impl World {
                 self.plan_within(200, PlannedEvent::HangUp { connection });
             }
         }
-        // The node waits only for a fixed time. Operations that it has not sent by then are lost, as in a
-        // crash.
-        self.plan(300_000, PlannedEvent::Farewell { node });
-        self.plan(400_000, PlannedEvent::Depart { node });
-        self.plan_successor();
         Ok(())
     }
 
-    fn plan_successor(&mut self) {
-        if self.alive().len() <= MOST {
-            self.plan_within(4_000, PlannedEvent::Start);
+    /// Plans the start of a node in the place of one that is about to end, mostly from its store.
+    fn plan_successor(&mut self, node: usize) {
+        let is_kept = self.faults.has_stores && self.dice.chance(850);
+        let stays_alone = self.faults.nodes == 2
+            && self.alive().len() == 2
+            && self.nodes.iter().all(|node| !node.leaving)
+            && !self.faults.has_stores
+            && self.dice.chance(300);
+        if stays_alone {
+            let knows = |other| other == node || self.core(other).is_member(self.nodes[node].id);
+            let is_missed = !self.nodes[node].leaving && self.alive().into_iter().all(knows);
+            self.unreplaced = is_missed.then_some((node, self.nodes.len()));
+            return;
         }
+        self.nodes[node].disk.is_kept = is_kept;
+        let earliest = if is_kept { LEAVES_WITHIN + 1 } else { 0 };
+        let delay = self.dice.between(earliest, 4 * SECOND);
+        self.plan(delay, PlannedEvent::Start { predecessor: node });
     }
 
     fn partition(&mut self, alive: &[usize]) {
@@ -156,4 +189,22 @@ impl World {
             }
         }
     }
+}
+
+#[test]
+fn pushes_keep_their_order_while_the_pause_of_their_node_is_prolonged() {
+    let mut world = World::without_faults();
+    let connection = world.clients[0].connection.expect("the client is connected");
+    let node = world.connections[connection].node;
+    let start = world.now;
+    for tenths in [4, 8] {
+        world.nodes[node].paused_until = start + tenths * SECOND / 10;
+        world.push(0, connection);
+        world.run_until(world.now + SECOND / 10).expect("no rule is broken");
+    }
+    world.run_until(start + 2 * SECOND).expect("no rule is broken");
+
+    let pushes = world.truth.pushes.all.values();
+    let accepted = Vec::from_iter(pushes.map(|push| push.accepted[0]));
+    assert!(accepted.len() == 2 && accepted.is_sorted(), "{accepted:?}");
 }

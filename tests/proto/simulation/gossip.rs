@@ -50,6 +50,9 @@ impl World {
                     self.look(node, other, group[node] == group[other])?;
                 }
             }
+            if !self.is_gone(node) {
+                self.watch_members(node)?;
+            }
         }
         self.end_forks();
         self.check_push_latency()
@@ -117,7 +120,6 @@ impl World {
             format!("n{node} believes that n{other} is {}", ["dead", "alive"][live as usize])
         });
         if !live && self.is_alive(other) {
-            self.truth.split = true;
             self.seen.suspected += 1;
         }
         match live {
@@ -139,4 +141,15 @@ impl World {
         }
         group
     }
+}
+
+#[test]
+fn an_acknowledgement_may_be_written_just_after_a_late_peer_has_caught_up() {
+    let mut world = World::without_faults();
+    let view = world.views.get_mut(&(0, 1)).expect("each pair has a view");
+    (view.since, view.caught_up_at) = (world.now - NEWCOMER_AWAITED_FOR, Some(world.now));
+    world.now += WRITTEN_WITHIN;
+    assert!(world.was_late_newcomer(0, 1));
+    world.now += 1;
+    assert!(!world.was_late_newcomer(0, 1));
 }
