@@ -163,7 +163,7 @@ mutate 'what a snapshot no longer names stays' replica/restore.rs \
   's/for session in gone \{/for session in gone.into_iter().take(0) {/' \
   a_session_ends_if_a_later_snapshot_lacks_it
 mutate 'a snapshot does not say what was lost' replication/snapshot.rs \
-  's/\.filter\(\|lost\| \*\*lost != Position::new\(\)\)/.filter(|_| false)/'
+  's/\.filter\(\|lost\| \*lost != Position::new\(\)\)/.filter(|_| false)/'
 mutate 'a snapshot does not say what was closed' replica/closes.rs \
   's/needed\.map\(part\)/needed.take(0).map(part)/'
 mutate 'a snapshot lacks a close that waits' replica/closes.rs \
