@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::support::{Place, TIMEOUT, until, within};
 
 /// Runs a node with a job in a thread of its own, whose clock is `ahead`, until the returned sender is dropped.
+#[expect(clippy::disallowed_methods, reason = "each thread has its own calendar")]
 async fn start(
     place: &Place,
     ahead: Duration,

@@ -167,7 +167,7 @@ impl MemberRecords {
 
     /// Notes that this node has begun to drain.
     pub(crate) fn handle_drain(&mut self) {
-        self.own_departure = self.own_departure.or(Some(self.next_departure()));
+        self.own_departure = self.own_departure.or_else(|| Some(self.next_departure()));
     }
 
     /// Takes the place of the first of a store's `writers` that has a record. Unless a minority `may_go_on`, awaits the

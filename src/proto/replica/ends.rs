@@ -18,7 +18,7 @@ impl Ends {
     /// Adds an origin, unless it is there. Returns whether it is new.
     pub(super) fn try_insert(&mut self, origin: NodeId, next: Seq) -> bool {
         let count = self.0.len();
-        self.0.entry(origin).or_insert(End::at(next));
+        self.0.entry(origin).or_insert_with(|| End::at(next));
         self.0.len() > count
     }
 

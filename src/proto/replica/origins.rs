@@ -182,7 +182,7 @@ impl Replica {
     /// where it was at its retirement. Returns whether the origin was retired.
     pub fn recall(&mut self, origin: NodeId) -> bool {
         let Some(end) = self.origins.retired.remove(origin) else { return false };
-        let next = end.exact().unwrap_or(self.known.get(origin));
+        let next = end.exact().unwrap_or_else(|| self.known.get(origin));
         self.origins.order.retain(|&retired| retired != origin);
         self.known.advance(origin, next);
         self.applied.advance(origin, next);
@@ -306,7 +306,7 @@ impl Replica {
             .unwrap_or_else(|_| retired.iter().map(|&origin| End::at(view.get(origin))).collect());
         let by_sender: Ends = retired.iter().copied().zip(ends).collect();
         let sender_end =
-            |origin| by_sender.get(origin).and_then(End::exact).unwrap_or(view.get(origin));
+            |origin| by_sender.get(origin).and_then(End::exact).unwrap_or_else(|| view.get(origin));
         let has_more = self
             .known
             .iter()
