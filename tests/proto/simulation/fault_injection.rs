@@ -57,15 +57,17 @@ impl World {
             return Ok(());
         };
         let kind = FaultKind::ALL[kind];
-        let is_last = alive.len() <= if self.faults.nodes == 2 { 1 } else { 2 };
+        // Of two nodes, one ends once. Larger clusters keep two.
+        let is_last =
+            alive.len() <= if self.faults.nodes == 2 && self.seen.died == 0 { 1 } else { 2 };
         match kind {
             FaultKind::Crash if !is_last => {
                 self.seen.left_alone += u64::from(alive.len() == 2);
                 return self.crash(a);
             }
-            // More than two would leave the nodes no time for other faults.
+            // A second one would leave the nodes no time for other faults.
             FaultKind::PowerCut
-                if self.faults.has_stores && self.nodes.len() < 3 * self.faults.nodes =>
+                if self.faults.has_stores && self.nodes.len() < 2 * self.faults.nodes =>
             {
                 return alive.into_iter().try_for_each(|node| self.crash(node));
             }

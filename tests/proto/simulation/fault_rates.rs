@@ -68,7 +68,7 @@ impl FaultRates {
         let nodes = dice.between(2, 5) as usize;
         let weight = |kind| match kind {
             FaultKind::Crash if nodes == 2 => dice.between(1, 5),
-            FaultKind::PowerCut => often(dice, 400, 2),
+            FaultKind::PowerCut => often(dice, 250, 2),
             _ => often(dice, 400, 10),
         };
         let fault_weights = FaultKind::ALL.map(weight);
