@@ -94,10 +94,11 @@ use lending::{LiveTopics, SharedLoan};
 use presence::{PresenceBoard, PresenceView};
 use statistics::Counters;
 
+#[cfg(feature = "live")]
+pub(crate) use self::condition::NotReady;
 pub(crate) use self::{
     application::{Application, BareSocketParts},
     call_counts::{CallTally, CallTotals},
-    condition::NotReady,
     fan_out::FanOutTarget,
     filters::{Filters, Named},
     gate::{
