@@ -147,6 +147,19 @@ impl Hub {
         self.why_not(Act::Admit)
     }
 
+    /// Returns why this node sends its clients away, if it does. After a stop of all nodes, each is a minority for a
+    /// moment, so a node that has just started first waits for the others.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    pub(crate) async fn until_serving(&self, patience: Duration) -> Option<String> {
+        if self.impediments().blocker(Act::Serve)? == Impediment::Minority {
+            Box::pin(self.until_admitting(patience)).await;
+        }
+        self.why_not(Act::Serve)
+    }
+
     /// Reads the core once the application may treat what this node lacks as nonexistent.
     ///
     /// A new node waits for its cluster without a limit, because a program that reads right after its start would

@@ -240,7 +240,7 @@ impl Server {
         let is_connecting = parts.method == Method::GET && negotiation.is_connecting();
         // The sign-in may need what this node lacks, and would then hang, or take a valid user for none.
         if negotiation.purpose != Purpose::Close
-            && let Some(why) = self.hub.why_not(Act::Serve)
+            && let Some(why) = self.hub.until_serving(crate::hub::CATCH_UP_TIMEOUT).await
         {
             return Err(Denial::of_catching_up(why).into());
         }
