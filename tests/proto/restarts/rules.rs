@@ -96,9 +96,17 @@ impl World {
         let is_calm =
             !self.plan.has_cuts && !self.plan.has_pauses && !self.plan.has_untimed_messages;
         // A reader that dies may not have reported its last messages. Two nodes may deliver different twins.
-        let distinct = self.by_token.numbers.iter().collect::<BTreeSet<_>>().len();
-        if is_calm && self.by_token.numbers.len() > distinct * 3 / 2 + 4 {
-            broken.insert("token", format!("messages are repeated: {:?}", self.by_token.numbers));
+        let mut seen = BTreeSet::new();
+        let repeats = Vec::from_iter(self.by_token.numbers.iter().filter(|it| !seen.insert(**it)));
+        let most = seen.len() / 2 + 4;
+        if is_calm && repeats.len() > most {
+            // The message of a forgotten node comes again as long as its time is ahead of the position's.
+            let (excused, others): (Vec<u64>, Vec<u64>) =
+                repeats.into_iter().partition(|number| self.misdated.contains(number));
+            misdated.extend(excused);
+            if others.len() > most {
+                broken.insert("token", format!("messages are repeated: {others:?}"));
+            }
         }
         if let Some(number) =
             self.cancelled.iter().find(|number| self.published["/later"].contains_key(number))
