@@ -142,7 +142,6 @@ pub(crate) use cork::PushCork;
 pub(crate) use counters::CountedSocket;
 #[cfg(feature = "socketio")]
 pub(crate) use event::{Acknowledge, DecodedEvent, Emitted, EventForm, Payload, Rejection, split};
-#[cfg(feature = "socketio")]
 pub(crate) use gate::CATCH_UP_TIMEOUT;
 #[cfg(feature = "live")]
 pub(crate) use gate::{ChannelGuard, Renewals, ShowError, Template, show, warn_of_failed_sign_in};
