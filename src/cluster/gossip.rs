@@ -367,10 +367,10 @@ impl Watcher {
             let heartbeats = read_heartbeats(&*chitchat.chitchat().lock().await);
             roster.handle_heartbeats(&heartbeats, clock::now());
             send_if_changed(&self.shown, roster.shown());
+            if let Some(renewed) = self.try_forget_dead(instance, tasks).await {
+                live = renewed;
+            }
             if clock::now() >= refresh_at {
-                if let Some(renewed) = self.try_forget_dead(instance, tasks).await {
-                    live = renewed;
-                }
                 refresh_at = clock::now() + REFRESH_INTERVAL;
                 let chitchat = chitchat.chitchat().lock_owned().await;
                 let members = chitchat.node_states().keys().filter_map(read_member).collect();
