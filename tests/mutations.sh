@@ -344,7 +344,7 @@ mutate 'a loan ignores whom a message is for' readers/live_topic.rs \
   's/entry\.to\(\)\.include\(reader\.session\)/true/'
 
 search polls soon 'the right to run pushes depends on one frame' pushing/fence.rs \
-  's/self\.unanswered\.iter\(\)\.map\(\|&\(node, _\)\| node\)\.collect\(\)/Vec::new()/; s/since \+ LONGEST_WAIT/since + Duration::from_secs(3)/'
+  's/self\.unanswered\.iter\(\)\.map\(\|&\(node, _\)\| node\)\.collect\(\)/Vec::new()/'
 
 whole channels::rights rights 'a returning client is not checked again' calls/reauthorization.rs \
   's/if topic\.starts_with\(USERS\) \{\n(\s+Ok)/if true {\n$1/'

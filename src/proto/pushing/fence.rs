@@ -34,9 +34,6 @@ const MAX_READ_HOLD: Duration = Duration::from_secs(1);
 /// How often a peer without a link is queried through other nodes, before it counts as cut off.
 const MAX_DETOURS: u8 = 4;
 
-/// How long to wait for a linked peer that lags.
-const LONGEST_WAIT: Duration = Duration::from_secs(60);
-
 /// The answers and operations that a session's owner still needs before it may run the session's pushes.
 #[derive(Debug)]
 pub(crate) struct Fence {
@@ -189,16 +186,9 @@ impl Fence {
     /// Returns what is still missing, or `None` once the fence is passed. `rival` is a live node whose higher claim this
     /// node has answered, and which therefore has the right to run the pushes.
     ///
-    /// After `LONGEST_WAIT`, the fence counts as passed whatever is missing.
-    pub(super) fn missing(
-        &self,
-        rival: Option<NodeId>,
-        replica: &Replica,
-        now: Instant,
-    ) -> Option<Missing> {
-        if Threshold::FenceTime.is_crossed_if(now >= self.since + LONGEST_WAIT) {
-            return None;
-        }
+    /// A linked peer that lags is awaited until it catches up or dies. Otherwise a push that it has handled would run
+    /// again.
+    pub(super) fn missing(&self, rival: Option<NodeId>, replica: &Replica) -> Option<Missing> {
         match self.unanswered.first() {
             Some(&(node, _)) => Some(Missing::Answer(node)),
             None => replica

@@ -175,11 +175,8 @@ impl Waits {
                 peers.route(to, Encoded::claim_query(&query));
             }
             next_check = fence.poll_timeout(now);
-            missing = fence.missing(
-                self.rival_with_skipped_claim(session, claim, peers, replica),
-                replica,
-                now,
-            );
+            let rival = self.rival_with_skipped_claim(session, claim, peers, replica);
+            missing = fence.missing(rival, replica);
             // Nobody waits for a session that has neither a push nor a client, such as one that was only adopted.
             let has_client =
                 replica.session(session).is_some_and(|known| known.presence == Presence::Attached);

@@ -33,7 +33,6 @@ thresholds! {
     DependencyTime: "An operation stops waiting for one of a dead node.",
     EarlyOperations: "An operation on a session that is not known yet is forgotten.",
     FenceDetours: "A fence stops asking a peer that no node reaches.",
-    FenceTime: "A fence stops waiting for a linked peer.",
     ForgottenTopics: "What a closed topic has dropped is only remembered roughly.",
     ForwardedPosts: "A post is put off, because too many wait for the session's owner.",
     HeldOperations: "An operation is dropped, because too many wait for a snapshot to be restored.",

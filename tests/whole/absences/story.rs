@@ -27,8 +27,8 @@ pub(super) const COUNTED: &[&str] = &[
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Longer than the fence waits, than a session lasts, than an unread message is kept, and than a tombstone is.
-const BEYOND_THE_FENCE: Duration = Duration::from_secs(66);
+/// Longer than a member is counted, than a session lasts, than an unread message is kept, and than a tombstone is.
+const BEYOND_THE_COUNT: Duration = Duration::from_secs(66);
 const BEYOND_A_SESSION: Duration = Duration::from_secs(135);
 const BEYOND_A_MESSAGE: Duration = Duration::from_secs(330);
 const BEYOND_A_TOMBSTONE: Duration = Duration::from_secs(1_300);
@@ -47,7 +47,7 @@ enum Episode {
 
 const EPISODES: [Episode; 14] = [
     Episode::Partition(Duration::from_secs(15)),
-    Episode::Freeze(BEYOND_THE_FENCE),
+    Episode::Freeze(BEYOND_THE_COUNT),
     Episode::Panics,
     Episode::Partition(BEYOND_A_SESSION),
     Episode::BrokenLink(Duration::from_secs(12)),

@@ -164,14 +164,19 @@ fn a_handover_does_not_overtake_the_end_of_an_earlier_owners_run() {
 }
 
 #[test]
-fn no_push_waits_for_more_than_a_minute() {
+fn a_push_does_not_run_again_however_long_its_last_owner_lags() {
     let mut nodes = Nodes::new([2, 3]);
-    nodes.attach(2);
+    let attachment = nodes.attach(2);
+    nodes.push(2, attachment, 1);
+    assert_eq!(nodes.begun(2), [key(1)]);
+    let now = nodes.now;
+    nodes.get(2).finish_push(session(), &key(1), now);
     nodes.arrive(3);
-    nodes.pass_with(Duration::from_secs(59), |_, _, _| false);
-    assert!(nodes.get(3).is_taking_over(session()));
-    nodes.pass_with(Duration::from_secs(4), |_, _, _| false);
+    nodes.pass_with(Duration::from_secs(300), NARROW);
+    assert_eq!(nodes.begun(3), []);
+    nodes.pass_with(Duration::from_secs(3), EVERY_LANE);
     assert!(!nodes.get(3).is_taking_over(session()));
+    assert_eq!(nodes.begun(3), []);
 }
 
 #[test]
