@@ -168,7 +168,9 @@ impl Database {
         } else if let Some(why) = health.why_slowed(now) {
             health.handle_trouble(Trouble::Distant, Some(&why), now);
         }
-        let current = health.warning(now);
+        // A node that sends its clients away says why at once.
+        let is_left = self.is_left_to_peers.load(Relaxed);
+        let current = if is_left { health.first_trouble(now) } else { health.warning(now) };
         for trouble in Trouble::ALL {
             let advice = current.as_ref().filter(|(current, _)| *current == trouble);
             warnings.set(Incident::Database, trouble.texts().0, advice.map(|(_, advice)| advice));

@@ -53,9 +53,9 @@ impl Node {
         let roster = mesh.roster().borrow().clone();
         let lacking = database.why_lacking(roster.has_peer_near_database(), now);
         let peer_has_database = roster.peers_with_database().next().is_some();
-        database.warn(hub.warnings(), peer_has_database, now);
         outage.handle_check(lacking.is_some() && peer_has_database, now);
         database.set_left_to_peers(outage.is_lasting());
+        database.warn(hub.warnings(), peer_has_database, now);
         hub.join_status().set_database(database.identity());
         let access = match lacking {
             None if database.is_near() => DatabaseAccess::Near,

@@ -278,10 +278,16 @@ impl Health {
 
     /// Returns the first of the current troubles with its advice, once any of them has lasted.
     pub(super) fn warning(&self, now: Instant) -> Option<(Trouble, String)> {
+        let has_lasted =
+            |spell: &Spell| !spell.is_over(now) && spell.last >= spell.first + WARN_AFTER;
+        let is_due = self.0.lock().troubles.values().any(has_lasted);
+        self.first_trouble(now).filter(|_| is_due)
+    }
+
+    /// Returns the first of the current troubles with its advice.
+    pub(super) fn first_trouble(&self, now: Instant) -> Option<(Trouble, String)> {
         let state = self.0.lock();
-        let current = || state.troubles.iter().filter(|(_, spell)| !spell.is_over(now));
-        current().find(|(_, spell)| spell.last >= spell.first + WARN_AFTER)?;
-        let (&trouble, spell) = current().next()?;
+        let (&trouble, spell) = state.troubles.iter().find(|(_, spell)| !spell.is_over(now))?;
         let (_, advice) = trouble.texts();
         Some(match &spell.detail {
             Some(detail) => (trouble, format!("{detail}; {advice}")),
