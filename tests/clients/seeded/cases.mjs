@@ -63,6 +63,23 @@ const CASES = {
     assert.deepEqual([client.state, client.error, handled()], ["connected", null, ["ana: hello"]]);
   },
 
+  async "a client that polls stays connected while a balancer gives some polls to a node that has stopped"({ open, clock, cluster }) {
+    const states = [];
+    const { heard } = await open({ transports: ["long-polling"], onState: (state) => states.push(state) });
+    const serve = cluster.request.bind(cluster);
+    const refuse = (to) => (to.head(503, { "X-Atmosphere-error": "this node sees no majority", "Retry-After": "1" }), to.end(), () => {});
+    let refusals = 0;
+    cluster.request = (request, to) => (request.method !== "POST" && refusals-- > 0 ? refuse(to) : serve(request, to));
+    for (const [refused, expected] of [[2, ["connected"]], [3, ["connected", "reconnecting", "connected"]]]) {
+      refusals = refused;
+      cluster.publish("/live", `before ${refused}`);
+      await clock.pass(3000);
+      cluster.publish("/live", `after ${refused}`);
+      await clock.pass(1000);
+      assert.deepEqual([states, heard.slice(-2)], [expected, [`before ${refused}`, `after ${refused}`]]);
+    }
+  },
+
   async "a subscription whose POST is answered after the end of its session is made again"({ open, clock, cluster, line }) {
     const { client } = await open({ transports: ["long-polling"] });
     const heard = [];
