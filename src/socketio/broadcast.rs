@@ -18,8 +18,7 @@ use crate::{
     hub::Right,
     id::{InvalidTopicName, SessionId, TopicName},
     message::Message,
-    proto::Act,
-    proto::Recipients,
+    proto::{Act, Recipients},
     server::socketio::{Started, public_id, session_range_of_public_id},
 };
 

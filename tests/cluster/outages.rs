@@ -60,12 +60,14 @@ impl Loaded {
         }
         for (at, node) in nodes.iter().enumerate() {
             let (topic, counts) = (node.topic("/load").unwrap(), Arc::clone(&counts));
+            let node = node.clone();
             spawn(async move {
+                let works = || node.report().warnings.iter().all(|it| it.kind != "minority");
                 for number in 0..u64::MAX {
                     // All nodes stop while the broker is away.
                     while let Err(error) = topic.publish(format!("[{at},{number}]")).await {
                         assert!(matches!(error, PublishError::NotReady), "{error}");
-                        tokio::time::sleep(Duration::from_millis(20)).await;
+                        until("the node goes on", works).await;
                     }
                     counts.lock().unwrap().published[at] += 1;
                     tokio::time::sleep(Duration::from_millis(20)).await;

@@ -308,7 +308,8 @@ impl Impediments {
 
     /// Returns the impediments, the most important first.
     pub fn iter(self) -> impl Iterator<Item = Impediment> {
-        Impediment::ALL.into_iter().filter(move |&impediment| self.contains(impediment))
+        let possible: &[_] = if self == Self::NONE { &[] } else { &Impediment::ALL };
+        possible.iter().copied().filter(move |&impediment| self.contains(impediment))
     }
 }
 

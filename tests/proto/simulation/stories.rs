@@ -95,13 +95,8 @@ fn a_session_that_joins_in_a_partition_gets_a_gap_for_what_the_other_side_has_dr
     let (client, now) = (story.attach(B), story.0.now);
     story.0.core(B).join(SESSION, &topic(), now).unwrap();
     story.publish_once(A);
-    story.overflow_journal(A);
 
-    story.0.link(A, B);
-    story.flush(A, B);
-    story.pass(5);
-
-    assert_eq!(story.0.core(B).read(client, ALL).gaps.len(), 1);
+    assert_eq!(gaps_after_a_snapshot_from_a(story, client), 1);
 }
 
 #[test]
@@ -119,13 +114,8 @@ fn a_session_that_joins_in_a_partition_gets_a_gap_for_a_private_message_in_a_his
     for to in [Recipients::only([SESSION]), Recipients::Everyone] {
         core.publish(&topic(), to, "m".into(), now).unwrap();
     }
-    story.overflow_journal(A);
 
-    story.0.link(A, B);
-    story.flush(A, B);
-    story.pass(5);
-
-    assert_eq!(story.0.core(B).read(client, ALL).gaps.len(), 1);
+    assert_eq!(gaps_after_a_snapshot_from_a(story, client), 1);
 }
 
 /// The journal of the call's node waits on `C` for a message of `B`, which `C` gives up.
@@ -217,6 +207,15 @@ fn the_survivor_of_two_ends_its_start_although_it_has_had_two_links() {
     story.pass_as_members(20, None);
 
     assert_eq!(story.0.core(A).impediments(), Impediments::NONE);
+}
+
+/// Heals the partition once the journal of `A` has overflowed, and returns how many gaps the `client` of `B` gets.
+fn gaps_after_a_snapshot_from_a(mut story: Story, client: AttachmentKey) -> usize {
+    story.overflow_journal(A);
+    story.0.link(A, B);
+    story.flush(A, B);
+    story.pass(5);
+    story.0.core(B).read(client, ALL).gaps.len()
 }
 
 fn topic() -> TopicName {
