@@ -78,6 +78,8 @@ pub(super) struct ClusterFacts {
     pub(super) members: SmallMap<NodeId, (SocketAddr, Option<MemberState>)>,
     /// True while this node looks for its cluster, or for `min_nodes`.
     pub(super) is_searching: bool,
+    /// True while this node has stopped, because it sees too few members.
+    pub(super) is_stopped: bool,
     /// True if discovery names a peer that has not answered.
     pub(super) lacks_discovered_peer: bool,
 }
@@ -421,10 +423,11 @@ impl LicenseEnforcer {
             is_forming && now < *self.unanswered_since.get_or_insert(now) + AWAITED_FOR;
         self.seat_allocator.set_expecting(awaits_discovered || !self.awaited_nodes.is_empty());
         self.seat_allocator.set_searching(facts.is_searching);
+        self.seat_allocator.set_stopped(facts.is_stopped);
         let lacks_seat_request = |node| !self.last_announcements[&node].claim.has_place();
         let has_rival = self.peers_with_activity(Activity::Deciding).any(lacks_seat_request);
         self.seat_allocator.set_rival(has_rival);
-        self.is_searching = facts.is_searching;
+        self.is_searching = facts.is_searching || facts.is_stopped;
     }
 
     /// Passes the current numbers of regular and spare seats to `seat_allocator`, the state machine that assigns seats.

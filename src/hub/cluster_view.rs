@@ -37,7 +37,8 @@ impl Hub {
     /// A *view* here is that list. Each client's encoded copy waits in its slot, the hub's record of its connection.
     pub(crate) async fn broadcast_cluster_view(&self, roster: &Roster) {
         let before = self.public_urls.read().clone();
-        self.public_urls.write().handle_roster(roster);
+        let may_stop = self.read(|core| core.may_stop_with(roster.members().len()));
+        self.public_urls.write().handle_roster(roster, may_stop);
         for location in ClientLocation::ALL {
             let view = self.public_urls.read().view(location);
             let Some(view) = view.filter(|view| before.view(location).as_ref() != Some(view))

@@ -21,7 +21,7 @@ const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(15);
 /// How long a node waits for a node that discovery names. An address may be that of a program that cannot start.
 const DISCOVERED_PEER_WAIT: Duration = Duration::from_secs(60);
 
-/// With this many peers that discovery names, a lone node is a minority.
+/// Fewer silent peers than this never outnumber a node.
 const OUTNUMBERING_PEERS: usize = 2;
 
 /// The progress of a node's search for its cluster. Once the node has joined, the search never begins again.
@@ -48,6 +48,7 @@ struct Search {
     peer_discovered_at: Option<Instant>,
     /// True if this node is among its own seeds, so that it may begin a cluster while the others are down.
     is_seed: bool,
+    has_link: bool,
 }
 
 impl JoinStatus {
@@ -59,6 +60,7 @@ impl JoinStatus {
             last_refusal: None,
             peer_discovered_at: None,
             is_seed: false,
+            has_link: false,
         });
     }
 
@@ -67,7 +69,7 @@ impl JoinStatus {
         self.reachability().set_min_nodes(nodes, now);
     }
 
-    /// Lets the node start alone however many peers discovery names: a minority may go on, or its store knows the
+    /// Lets the node start however many peers discovery names: a minority may go on, or its store or a peer knows the
     /// members better.
     pub(crate) fn allow_minority(&self) {
         self.may_be_outnumbered.store(true, Ordering::Relaxed);
@@ -131,18 +133,20 @@ impl JoinStatus {
         self.update(now, |search| search.is_seed = true);
     }
 
-    /// Records this node's current links to peers. Any link ends the search for the cluster.
+    /// Records this node's current links to peers. A link ends the search, unless the node is outnumbered.
     ///
     /// Once enough peers are linked for `min_nodes`, `wanted_peers` becomes zero for good, so a later loss does not
     /// make the node unready. Peers that may still leave for lack of a licensed seat do not count.
     pub(crate) fn handle_links(&self, links: Links, now: Instant) {
-        if links.count > 0 {
-            *self.search.lock() = None;
-        }
+        let has_link = links.count > 0;
         if links.count - links.without_seat >= self.wanted_peers.load(Ordering::Relaxed) {
             self.wanted_peers.store(0, Ordering::Relaxed);
         }
         self.reachability().handle_links(links, now);
+        if let Some(search) = &mut *self.search.lock() {
+            search.has_link = has_link;
+        }
+        self.update(now, |_| ());
     }
 
     /// Returns whether the node has yet to meet its cluster, or as many nodes as that must have.
@@ -172,10 +176,18 @@ impl JoinStatus {
         of_search.or_else(|| self.is_too_small().then_some(TOO_SMALL))
     }
 
-    /// Returns whether the node would be a minority, if the peers that discovery names were running.
+    /// Returns whether the node and its peers are too few to found a cluster. It then becomes no member.
+    pub(crate) fn awaits_majority(&self) -> bool {
+        self.is_outnumbered() && self.search.lock().is_some()
+    }
+
+    /// Returns whether the node would see no majority, if the peers that discovery names were running.
     fn is_outnumbered(&self) -> bool {
+        let reachability = self.reachability();
+        let silent = reachability.silent_discovered_peers();
         !self.may_be_outnumbered.load(Ordering::Relaxed)
-            && self.reachability().silent_discovered_peers() >= OUTNUMBERING_PEERS
+            && silent >= OUTNUMBERING_PEERS
+            && silent > reachability.linked()
     }
 
     /// Ends the search if nothing keeps the node waiting. Otherwise applies `change` to it.
@@ -198,6 +210,7 @@ impl Search {
     fn obstacle(&self, is_outnumbered: bool, now: Instant) -> Option<&'static str> {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
         match self.reachable_since {
+            _ if self.has_link && !is_outnumbered => None,
             None if self.has_backplane => {
                 Some("this node has never reached its backplane: see its log")
             }
@@ -209,7 +222,7 @@ impl Search {
                 Some("this node is looking for the other nodes")
             }
             Some(_) if is_outnumbered => Some(
-                "discovery names several other nodes, and none has answered: start one, or set \
+                "most of the nodes that discovery names have not answered: start them, or set \
                 EXOSPHERE_ALLOW_SPLIT_BRAIN=true",
             ),
             Some(since)

@@ -82,7 +82,8 @@ impl Node {
         let node = self.clone();
         self.inner.hub.tasks().spawn(span, async move {
             let Inner { hub, mesh, .. } = &*node.inner;
-            let watching = hub.watch_members(mesh.roster(), || is_admitted(mesh));
+            let may_record = || is_admitted(mesh) && !hub.join_status().awaits_majority();
+            let watching = hub.watch_members(mesh.roster(), may_record);
             hub.tasks()
                 .until_cancelled(async { tokio::join!(watching, node.report_impediments()) })
                 .await;

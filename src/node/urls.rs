@@ -20,7 +20,7 @@ impl Node {
         let hub = Arc::clone(&self.inner.hub);
         let inner = Arc::downgrade(&self.inner);
         let mut rosters = self.inner.mesh.roster();
-        hub.public_urls().write().handle_roster(&rosters.borrow_and_update());
+        hub.public_urls().write().handle_roster(&rosters.borrow_and_update(), false);
         self.inner.server.check_cookie_hosts();
         self.inner.hub.tasks().spawn(Span::current(), async move {
             let follow = async {

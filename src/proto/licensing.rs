@@ -148,6 +148,8 @@ pub struct Licensing {
     since: Instant,
     /// True while the node has not found its cluster.
     is_seeking_cluster: bool,
+    /// True while the node does not work, because it sees too few members. The others may have all seats.
+    is_stopped: bool,
     /// True while the node knows of members whose gossip entries have not arrived.
     lacks_member_requests: bool,
     /// True while another starting node has not announced its seat request.
@@ -207,6 +209,7 @@ impl Licensing {
             seat_state: SeatState::Discovering,
             since: now,
             is_seeking_cluster: false,
+            is_stopped: false,
             lacks_member_requests: false,
             has_starting_rival: false,
             cluster_found_at: now,
@@ -234,6 +237,11 @@ impl Licensing {
     /// Sets whether the node still looks for its cluster. It decides nothing until it has found it.
     pub fn set_searching(&mut self, is_seeking_cluster: bool) {
         self.is_seeking_cluster = is_seeking_cluster;
+    }
+
+    /// Sets whether the node has stopped because it sees too few members. It then takes no seat.
+    pub fn set_stopped(&mut self, is_stopped: bool) {
+        self.is_stopped = is_stopped;
     }
 
     /// Gives up this node's seat, and stops requesting one.
@@ -281,8 +289,8 @@ impl Licensing {
     ///
     /// A node looks for peers for `LOOK`, requests a seat, and waits out a probation to hear of earlier requests. It
     /// then becomes active if the nodes that rank before it (`active`) leave a seat free. Spare seats count only
-    /// shortly after it found its cluster. These steps pause while it searches for the cluster, or awaits its members'
-    /// requests.
+    /// shortly after it found its cluster. These steps pause while it searches for the cluster, awaits its members'
+    /// requests, or is stopped.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.forget_lost_nodes(now);
         self.mark_nodes_over_limit(now);
@@ -298,6 +306,7 @@ impl Licensing {
             }
             SeatState::Discovering | SeatState::Joining if awaits_members => {}
             SeatState::Discovering if now >= self.since + LOOK => self.join(now),
+            SeatState::Joining if self.is_stopped => self.since = now,
             // Decide only after the probation: a node that ranked before this one may give up until then.
             SeatState::Joining if now >= self.since + probation => {
                 if may_join {

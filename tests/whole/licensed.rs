@@ -7,11 +7,16 @@ mod story;
 
 use std::time::Duration;
 
-use exosphere::{Builder, Grant, ServeError, SigningKey, StartError};
+use exosphere::{Builder, Discovery, Grant, ServeError, SigningKey, StartError};
 use futures_util::{FutureExt, future::join_all};
 
 use super::{
-    check_seeds, cluster::Cluster, deploys::site::get, dice::Dice, isolated, net::NetConditions,
+    check_seeds,
+    cluster::{Cluster, addr},
+    deploys::site::get,
+    dice::Dice,
+    isolated,
+    net::NetConditions,
     seeds, simulate, simulate_isolated, variable,
 };
 
@@ -136,6 +141,29 @@ fn a_node_on_a_spare_seat_is_reported_and_warns_minutes_before_it_stops() {
         tokio::time::sleep(Duration::from_secs(90)).await;
         assert_eq!(warnings(), ["license_spare"]);
         assert!(matches!(spare.ended().await, Err(ServeError::MaxLicenses { .. })));
+    });
+}
+
+#[test]
+fn standbys_that_are_cut_off_together_take_no_seats() {
+    simulate_isolated(1, async |dice: Dice| {
+        let cluster = Cluster::new(5, NetConditions::CALM, dice);
+        let configure = |builder| {
+            let seeds = Discovery::seeds([addr(0).to_string()]);
+            product(builder, Some(3)).wait_for_seat(true).discover(seeds)
+        };
+        for machine in 0..5 {
+            cluster.try_start(machine, configure).await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        cluster.net.split(&[0, 1, 2], &[3, 4]);
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        cluster.net.heal();
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        for machine in 0..5 {
+            let licensing = cluster.node(machine).licensing().unwrap();
+            assert_eq!((licensing.used, licensing.peak), (3, 3));
+        }
     });
 }
 

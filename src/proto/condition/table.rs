@@ -20,12 +20,12 @@ pub enum Impediment {
     Searching,
     /// It lacks what its first peers had.
     Starting,
-    /// It has no licensed seat.
-    NoSeat,
     /// It sees no majority of the members.
     Minority,
     /// It sees fewer nodes than the application wants to keep.
     TooFew,
+    /// It has no licensed seat.
+    NoSeat,
     /// It has returned to the cluster, and a peer that serves is far ahead of it.
     Behind,
     /// Its peers have the database, and it does not.
@@ -116,9 +116,9 @@ impl Impediment {
         Self::Draining,
         Self::Searching,
         Self::Starting,
-        Self::NoSeat,
         Self::Minority,
         Self::TooFew,
+        Self::NoSeat,
         Self::Behind,
         Self::NoDatabase,
         Self::NoCopies,

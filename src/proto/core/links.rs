@@ -257,9 +257,8 @@ impl Core {
     /// Returns whether this node has no link, although a peer may be alive: it counts as live, or went silent a short while ago.
     #[cfg(feature = "node")]
     pub(crate) fn is_cut_off(&self, now: Instant) -> bool {
-        let liveness = &self.peers.liveness;
-        let may_live =
-            !liveness.is_alone() || liveness.has_lost_peer_within(self.limits.dead_kept, now);
+        let may_live = !self.peers.liveness.is_alone()
+            || self.view().has_lost_peer_within(self.limits.dead_kept, now);
         self.linked_peers() == 0 && may_live
     }
 

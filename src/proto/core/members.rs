@@ -76,6 +76,12 @@ impl Core {
         self.members.headcount(&self.peers.liveness)
     }
 
+    /// Returns whether this node may stop as a minority, once it sees only this many nodes.
+    #[cfg(feature = "node")]
+    pub(crate) fn may_stop_with(&self, nodes: usize) -> bool {
+        !self.allows_split_brain() && self.members.may_be_minority(nodes, &self.peers.liveness)
+    }
+
     /// Returns whether `node` is recorded as a member that has not left.
     pub fn is_member(&self, node: NodeId) -> bool {
         self.members.records.contains(node)

@@ -7,7 +7,10 @@
 mod awaited;
 mod explain;
 
-use std::{ops::Bound, time::Instant};
+use std::{
+    ops::Bound,
+    time::{Duration, Instant},
+};
 
 use super::flight_recorder::FlightRecorder;
 #[cfg(feature = "control")]
@@ -15,7 +18,7 @@ use crate::id::Principal;
 use crate::{
     id::{MessageId, NodeId, SessionId, TopicName},
     proto::{
-        CoreLimits, Deliveries, Entry, ExclusiveReader, Position, Replica, Scheduled,
+        CoreLimits, Deliveries, Entry, ExclusiveReader, Position, RecordKey, Replica, Scheduled,
         SessionRecord, TopicKey,
         condition::sync_state::SyncState,
         duties::{exclusives::Exclusives, reader_record::ReaderRecord, schedules::Schedules},
@@ -30,7 +33,7 @@ use crate::{
 pub use explain::{Fate, Pending};
 
 /// How long a node that has lost its last peer suspects that it is cut off, and that its peers are alive.
-const CUT_OFF_FOR: std::time::Duration = std::time::Duration::from_secs(60);
+const CUT_OFF_FOR: Duration = Duration::from_secs(60);
 
 /// What operators can see of a node. See [`Core::view`](crate::proto::Core::view).
 #[derive(Clone, Copy, Debug)]
@@ -82,7 +85,14 @@ impl<'a> View<'a> {
 
     /// Returns whether this node has just lost all its peers, which may still be running.
     pub fn may_be_cut_off(self, now: Instant) -> bool {
-        self.peers.liveness.is_alone() && self.peers.liveness.has_lost_peer_within(CUT_OFF_FOR, now)
+        self.peers.liveness.is_alone() && self.has_lost_peer_within(CUT_OFF_FOR, now)
+    }
+
+    /// Returns whether a peer has gone silent within the last `time`, and has been neither replaced nor dismissed.
+    pub(in crate::proto) fn has_lost_peer_within(self, time: Duration, now: Instant) -> bool {
+        let records = self.replica.records();
+        let is_removed = |key| records.record(&key).is_some() && records.get(&key).is_none();
+        self.peers.liveness.lost_within(time, now).any(|node| !is_removed(RecordKey::Member(node)))
     }
 
     /// Returns the sessions after `after`, ordered by id. `None` returns all sessions.

@@ -101,9 +101,9 @@ impl Liveness {
         self.dead.get(&node).is_some_and(|&since| now.saturating_duration_since(since) >= time)
     }
 
-    /// Returns whether a node was lost without a goodbye within the last `time`.
-    pub(crate) fn has_lost_peer_within(&self, time: Duration, now: Instant) -> bool {
-        self.silent.iter().any(|&node| !self.is_dead_for(node, time, now))
+    /// Returns the nodes that were lost without a goodbye within the last `time`.
+    pub(crate) fn lost_within(&self, time: Duration, now: Instant) -> impl Iterator<Item = NodeId> {
+        self.silent.iter().copied().filter(move |&node| !self.is_dead_for(node, time, now))
     }
 
     /// Returns whether no other node is alive.

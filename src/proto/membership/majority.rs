@@ -24,7 +24,8 @@ impl Headcount {
         }
     }
 
-    /// Counts a live node that has no place yet. It decides no tie, because the other side does not know it.
+    /// Counts a live node that is new, or back after its goodbye. It decides no tie, because the other side does not
+    /// count it.
     pub(super) fn add_newcomer(&mut self) {
         self.present += 1;
     }
@@ -34,6 +35,12 @@ impl Headcount {
         let has_lowest = self.lowest.is_some_and(|(_, is_present)| is_present);
         let is_outvoted = self.present < self.absent || self.present == self.absent && !has_lowest;
         self.total() >= MIN_MEMBERS && is_outvoted
+    }
+
+    /// Returns whether a side of this many nodes may be a minority.
+    #[cfg(feature = "node")]
+    pub(super) fn may_outvote(self, nodes: usize) -> bool {
+        self.total() >= MIN_MEMBERS && 2 * nodes <= self.total()
     }
 
     pub(super) fn present(self) -> usize {

@@ -130,7 +130,6 @@ impl Members {
         let has_met_all = now >= watch.began + LINKS_WITHIN || peers.live().all(|peer| peer.linked);
         let knows_members = has_met_all && !lacks_backlog;
         let mut edits = self.records.mark_dead(liveness);
-        edits.extend(self.records.stop_awaiting());
         if edits.is_empty() && watch.is_admitted && knows_members {
             edits = self.dismiss_displaced(liveness, now);
         }
@@ -138,7 +137,7 @@ impl Members {
             edits = self.end_hold_if_due(liveness, lacks_backlog, limits.session_kept, now);
         }
         if edits.is_empty() && watch.is_admitted {
-            edits = self.record_self(liveness, knows_members);
+            edits = self.record_self(watch, liveness, knows_members);
         }
         if edits.is_empty() && knows_members {
             edits = self.give_up_lost(watch, liveness, limits.dead_kept, now);
@@ -161,6 +160,12 @@ impl Members {
     pub(crate) fn headcount(&self, liveness: &Liveness) -> (usize, usize) {
         let count = self.records.headcount(liveness);
         (count.present(), count.total())
+    }
+
+    /// Returns whether this many nodes may be a minority of the members that count.
+    #[cfg(feature = "node")]
+    pub(in crate::proto) fn may_be_minority(&self, nodes: usize, liveness: &Liveness) -> bool {
+        self.records.headcount(liveness).may_outvote(nodes)
     }
 
     /// Returns whether an open push may neither run nor be dropped yet, because an absent member may have answered it.
@@ -202,6 +207,7 @@ impl Members {
     /// Notes the vacancies, a hold that is due, and the side that this node is on.
     fn observe(&mut self, liveness: &Liveness, now: Instant) -> Option<Watch> {
         self.begin_hold_if_due(liveness, now);
+        self.records.note_awaited(liveness);
         self.records.note_vacancies(liveness, now);
         let is_minority = self.records.headcount(liveness).is_minority();
         let watch = self.watch.as_mut()?;
@@ -260,7 +266,12 @@ impl Members {
     }
 
     /// Writes or corrects this node's record, once it has a cluster. It chooses its place only if it knows who is gone.
-    fn record_self(&mut self, liveness: &Liveness, knows_members: bool) -> Vec<MemberEdit> {
+    fn record_self(
+        &mut self,
+        watch: Watch,
+        liveness: &Liveness,
+        knows_members: bool,
+    ) -> Vec<MemberEdit> {
         let is_in_cluster = !liveness.is_alone() || !self.records.is_empty();
         if is_in_cluster && knows_members && self.hold.is_none() {
             self.records.choose_place(liveness);
@@ -268,7 +279,7 @@ impl Members {
         if !self.records.has_own_record() {
             return Vec::new();
         }
-        let edits = self.records.record_self();
+        let edits = self.records.record_self(knows_members && !watch.is_minority);
         if edits.is_empty() && knows_members {
             self.records.remove_replaced(liveness)
         } else {

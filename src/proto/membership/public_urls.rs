@@ -63,12 +63,14 @@ impl PublicUrls {
     ///
     /// The list begins with the member after this node and ends with this node, so each node offers another order. A
     /// member's local URL and page ports count only if it runs on the same machine.
-    pub(crate) fn handle_roster(&mut self, roster: &Roster) {
+    ///
+    /// A node that `may_stop` as a minority keeps the URLs of the lost members in front, because its clients need them.
+    pub(crate) fn handle_roster(&mut self, roster: &Roster, may_stop: bool) {
         let members = roster.members();
         let Some(own_index) = members.iter().position(|member| member.this) else { return };
         let own_addr = members[own_index].addr;
         self.cluster_size = members.len();
-        self.urls.clear();
+        let mut lost = std::mem::take(&mut self.urls);
         for member in members[own_index + 1..].iter().chain(&members[..=own_index]) {
             let announced = member.announcement();
             let is_same_machine = self.is_one_machine || share_a_machine(member.addr, own_addr);
@@ -82,6 +84,8 @@ impl PublicUrls {
             }
             self.handle_announcement(member.addr, announced, own_addr);
         }
+        lost.retain(|url| may_stop && !self.urls.contains(url));
+        self.urls.splice(..0, lost.into_iter().take(MAX_URLS));
     }
 
     /// Adds the page origin and the page ports that the node at `addr` has announced. That node may be gone.
@@ -219,7 +223,7 @@ mod tests {
 
     fn beside(others: impl IntoIterator<Item = Member>) -> PublicUrls {
         let mut urls = PublicUrls::default();
-        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), others));
+        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), others), false);
         urls
     }
 
@@ -249,15 +253,29 @@ mod tests {
     #[test]
     fn nodes_that_share_a_local_broker_are_on_one_machine_whatever_their_addresses() {
         let mut urls = PublicUrls::of_cluster("id".into(), true);
-        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), [member(2, 2, |_| {})]));
+        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), [member(2, 2, |_| {})]), false);
         let seen = urls.view(urls.location("127.0.0.1:8001")).unwrap().urls;
         assert_eq!(seen, ["http://127.0.0.1:8002", "http://127.0.0.1:8001"]);
     }
 
     #[test]
+    fn a_node_that_may_stop_still_names_the_members_that_it_has_lost() {
+        let mut urls = beside([member(2, 1, |_| {}), member(3, 1, |_| {})]);
+        let mut seen_alone = |may_stop| {
+            urls.handle_roster(&Roster::new(member(1, 1, |_| {}), []), may_stop);
+            urls.view(ClientLocation::Loopback).unwrap().urls.join(" ")
+        };
+        assert_eq!(
+            seen_alone(true),
+            "http://127.0.0.1:8002 http://127.0.0.1:8003 http://127.0.0.1:8001"
+        );
+        assert_eq!(seen_alone(false), "http://127.0.0.1:8001");
+    }
+
+    #[test]
     fn a_page_outlives_its_node_also_on_nodes_that_start_later() {
         let mut urls = beside([member(2, 1, |_| {}), member(3, 2, |_| {})]);
-        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), []));
+        urls.handle_roster(&Roster::new(member(1, 1, |_| {}), []), false);
         let later = beside([member(4, 1, |announced| announced.page_ports = urls.page_ports())]);
         assert!(later.is_page_of_peer("http://localhost:8002"));
         for stranger in ["http://localhost:8003", "http://a.example:8002", "null"] {

@@ -14,6 +14,9 @@
 //! the records never outnumber the cluster at its largest. A member that has left is not missing, but its record keeps
 //! its place, so that its successor does not take that of a lost member.
 //!
+//! A node that starts from the store of one that has left does not know whether the cluster has gone on. So it *awaits*
+//! those that have left together with it or later: they count, until it sees a majority or a member that awaits nobody.
+//!
 //! A member is *unaccounted for* if it is absent, this node has never had a link to it, and nobody has marked it as
 //! lost. Then nobody here knows what it did last: see [`Hold`](super::hold::Hold).
 
@@ -50,6 +53,8 @@ pub(crate) struct MemberRecords {
     addrs: SmallMap<NodeId, String>,
     /// The number of this node's departure, from the start of its drain. Nodes that drain together get the same.
     own_departure: Option<u64>,
+    /// The lowest departure of the members that are awaited. `None` unless all live members await some.
+    awaited_from: Option<u64>,
 }
 
 /// What the cluster remembers of one member.
@@ -68,9 +73,8 @@ pub(crate) struct MemberRecord {
     state: Standing,
     /// True once a majority has missed it for so long that it counts no more.
     is_uncounted: bool,
-    /// True if it has left no earlier than the writer of a store. It counts for a node that has met nobody, because its
-    /// own store may be running elsewhere.
-    is_awaited: bool,
+    /// The lowest departure of the members that it awaits, if it does.
+    awaits_from: Option<u64>,
     /// Higher for a member that has gone later. A newcomer cannot tell that from when it got the records.
     departure: u64,
 }
@@ -126,6 +130,7 @@ impl MemberRecords {
             absent_at_start: BTreeSet::new(),
             addrs: SmallMap::new(),
             own_departure: None,
+            awaited_from: None,
         }
     }
 
@@ -152,6 +157,14 @@ impl MemberRecords {
         self.met.insert(peer);
     }
 
+    /// Notes which members are awaited. Of several stores, the latest knows best.
+    pub(super) fn note_awaited(&mut self, liveness: &Liveness) {
+        let live = self.entries().filter(|entry| !liveness.is_lost(entry.id));
+        let awaits = live.map(|entry| entry.record.awaits_from);
+        let latest = awaits.reduce(|one, other| Some(one?.max(other?)));
+        self.awaited_from = latest.unwrap_or(self.awaited_from);
+    }
+
     /// Notes since when each place is vacant. A node that starts there and is refused does not change that.
     pub(super) fn note_vacancies(&mut self, liveness: &Liveness, now: Instant) {
         let since = self.vacancies(liveness).map(|entry| {
@@ -170,8 +183,8 @@ impl MemberRecords {
         self.own_departure = self.own_departure.or_else(|| Some(self.next_departure()));
     }
 
-    /// Takes the place of the first of a store's `writers` that has a record. Unless a minority `may_go_on`, awaits the
-    /// members that have left together with that writer, if they outnumber it.
+    /// Takes the place of the first of a store's `writers` that has a record. If that one has left, this node awaits
+    /// others, unless a minority `may_go_on`.
     pub(crate) fn replace_writer(
         &mut self,
         writers: &[NodeId],
@@ -180,33 +193,24 @@ impl MemberRecords {
     ) -> Vec<MemberEdit> {
         let mut gone = writers.iter().filter(|&&writer| liveness.is_lost(writer));
         let Some(writer) = gone.find_map(|&writer| self.entry(writer)) else { return Vec::new() };
+        let departure = (writer.record.state == Standing::Left).then_some(writer.record.departure);
         let record = MemberRecord {
             address: self.own_address().to_owned(),
             predecessor: Some(writer.id),
             place: Some(writer.place()),
             has_returned: true,
             is_pending: true,
+            awaits_from: writer.record.awaits_from.or(departure).filter(|_| !may_go_on),
             ..writer.record.clone()
         };
-        let mut edits =
-            vec![MemberEdit::Set(self.own, record.clone()), MemberEdit::Remove(writer.id)];
-        let companions = Vec::from_iter(self.entries().filter(|other| other.has_left_with(writer)));
-        if companions.len() > 1 && !may_go_on {
-            edits.extend(companions.into_iter().map(|companion| companion.set_awaited(true)));
-        }
+        let edits = vec![MemberEdit::Set(self.own, record.clone()), MemberEdit::Remove(writer.id)];
+        self.awaited_from = record.awaits_from;
         self.own_record = Some(record);
         edits
     }
 
-    /// Awaits no member any more, once this node has met one.
-    pub(super) fn stop_awaiting(&self) -> Vec<MemberEdit> {
-        let awaited =
-            self.entries().filter(|entry| entry.record.is_awaited && !self.met.is_empty());
-        awaited.map(|entry| entry.set_awaited(false)).collect()
-    }
-
     /// Writes the record of this node, which the licence has admitted, or corrects it.
-    pub(super) fn record_self(&mut self) -> Vec<MemberEdit> {
+    pub(super) fn record_self(&mut self, has_majority: bool) -> Vec<MemberEdit> {
         let address = self.own_address().to_owned();
         let record = self.own_record.get_or_insert_default();
         *record = MemberRecord {
@@ -214,6 +218,7 @@ impl MemberRecords {
             predecessor: record.predecessor,
             place: record.place,
             has_returned: record.has_returned,
+            awaits_from: self.awaited_from.filter(|_| !has_majority),
             ..MemberRecord::default()
         };
         let is_known = self.all.get(&self.own).is_some_and(|(known, _)| known == record);
@@ -248,12 +253,16 @@ impl MemberRecords {
         self.absent_at_start.clear();
     }
 
-    /// Removes the absent members whose place this node has.
+    /// Removes the absent members whose place this node has, and the lost ones whose address it has.
     pub(super) fn remove_replaced(&self, liveness: &Liveness) -> Vec<MemberEdit> {
         let Some(own) = self.entry(self.own).filter(|own| !own.record.is_pending) else {
             return Vec::new();
         };
-        let same = self.entries().filter(|other| other.place() == own.place());
+        let same = self.entries().filter(|other| {
+            other.place() == own.place()
+                || other.record.state == Standing::Lost
+                    && other.record.address == own.record.address
+        });
         let replaced = same.filter(|other| liveness.is_lost(other.id));
         replaced.map(|other| MemberEdit::Remove(other.id)).collect()
     }
@@ -364,22 +373,30 @@ impl MemberRecords {
         (is_hopeless && !self.has_returned()).then_some(member.id)
     }
 
-    /// Counts the members for a majority. A newcomer at the address of an absent member stands in for that one.
+    /// Counts the members for a majority. A node at the address of an absent member stands in for that one.
     pub(super) fn headcount(&self, liveness: &Liveness) -> Headcount {
         let mut count = Headcount::default();
-        // This node counts for itself also before its admission, and while it leaves.
-        let own = self.entry(self.own);
-        let present = self.members().filter(|member| member.is_at_work(liveness));
-        for member in one_of_each_place(own.into_iter().chain(present)) {
-            count.add(member.place(), true);
+        // A node counts also before its admission, and for itself while it leaves.
+        let is_present = |entry: &Entry<'_>| {
+            let is_staying = entry.record.state != Standing::Left || entry.record.is_pending;
+            entry.id == self.own || is_staying && liveness.is_live(entry.id)
+        };
+        let present = || self.entries().filter(is_present);
+        for member in one_of_each_place(present()) {
+            if self.awaited_from.is_some() {
+                count.add_newcomer();
+            } else {
+                count.add(member.place(), true);
+            }
         }
         for _ in self.newcomers(liveness) {
             count.add_newcomer();
         }
-        let own_place = own.map(|own| own.place());
-        let absent = self.vacancies(liveness).filter(|member| Some(member.place()) != own_place);
-        let counted = absent
-            .filter(|member| !member.record.is_uncounted && !self.has_successor(*member, liveness));
+        let counted = self.absent(liveness).filter(|member| {
+            !member.record.is_uncounted
+                && present().all(|other| other.place() != member.place())
+                && !self.has_successor(*member, liveness)
+        });
         for member in one_of_each_place(counted) {
             count.add(member.place(), false);
         }
@@ -396,9 +413,8 @@ impl MemberRecords {
         let is_missing = |member: &Entry<'_>| match member.record.state {
             _ if member.id == self.own || self.has_successor(*member, liveness) => false,
             Standing::Lost => true,
-            Standing::Present | Standing::Left => {
-                has_waited || member.record.is_awaited || self.met.contains(&member.id)
-            }
+            Standing::Left => liveness.is_lost(member.id),
+            Standing::Present => has_waited || self.met.contains(&member.id),
         };
         let missing =
             one_of_each_place(self.vacancies(liveness).filter(is_missing)).map(|member| {
@@ -431,9 +447,11 @@ impl MemberRecords {
         self.entries().map(|other| other.record.departure).max().unwrap_or(0).saturating_add(1)
     }
 
-    /// Returns whether a newcomer runs at a member's address. It takes that member's place once it has caught up.
+    /// Returns whether a node without a record, or a member at work, runs at a member's address. It will replace that one.
     fn has_successor(&self, member: Entry<'_>, liveness: &Liveness) -> bool {
-        self.newcomers(liveness).any(|node| self.addrs.get(&node) == Some(&member.record.address))
+        let is_there = |node: &NodeId| self.addrs.get(node) == Some(&member.record.address);
+        let mut there = liveness.live().chain([self.own]).filter(is_there);
+        there.any(|node| self.entry(node).is_none_or(|other| other.is_at_work(liveness)))
     }
 
     /// Returns whether no live node has a place.
@@ -483,7 +501,8 @@ impl MemberRecords {
     /// Returns the members that have not left, or are awaited.
     fn members(&self) -> impl Iterator<Item = Entry<'_>> {
         self.entries().filter(|entry| {
-            entry.record.state != Standing::Left || entry.record.is_awaited && self.met.is_empty()
+            entry.record.state != Standing::Left
+                || self.awaited_from.is_some_and(|lowest| entry.record.departure >= lowest)
         })
     }
 
@@ -511,17 +530,6 @@ fn one_of_each_place<'a>(
 impl Entry<'_> {
     fn place(&self) -> NodeId {
         self.record.place.unwrap_or(self.id)
-    }
-
-    /// Returns whether this member and `other` have both left, and this one has not gone before the other's drain.
-    fn has_left_with(&self, other: Self) -> bool {
-        [self, &other].iter().all(|entry| entry.record.state == Standing::Left)
-            && self.place() != other.place()
-            && self.record.departure >= other.record.departure
-    }
-
-    fn set_awaited(&self, is_awaited: bool) -> MemberEdit {
-        MemberEdit::Update(self.id, MemberRecord { is_awaited, ..self.record.clone() })
     }
 
     /// Returns whether the member is alive and admitted.

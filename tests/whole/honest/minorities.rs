@@ -197,6 +197,40 @@ fn a_node_that_starts_in_a_partition_reads_no_map_as_empty() {
 }
 
 #[test]
+fn two_new_nodes_of_five_read_no_map_as_empty() {
+    simulate_isolated(1, async |dice| {
+        let shop = Shop::open(5, dice).await;
+        shop.map(0).set("key", &1).await.unwrap().stored(4).await;
+        shop.cluster.net.split(&[0, 1, 2], &[3, 4]);
+        for machine in [3, 4] {
+            shop.cluster.crash(machine);
+        }
+        for machine in [3, 4] {
+            shop.start(machine).await;
+        }
+        let map = shop.map(4);
+        let mut reading = std::pin::pin!(map.get("key"));
+        assert!(timeout(70 * SECOND, &mut reading).await.is_err());
+        assert!(!is_ready(&shop.node(3)) && !is_ready(&shop.node(4)));
+        shop.cluster.net.heal();
+        assert_eq!(reading.await.unwrap(), Some(1));
+        shop.until_working(&shop.seeds).await;
+    });
+}
+
+#[test]
+fn a_new_node_joins_a_cluster_that_is_smaller_than_its_seeds() {
+    simulate_isolated(1, async |dice| {
+        let shop = Shop::open(5, dice).await;
+        for machine in 1..5 {
+            shop.cluster.drain(machine).await;
+        }
+        shop.start(1).await;
+        shop.until_working(&[0, 1]).await;
+    });
+}
+
+#[test]
 fn drains_deploys_and_deaths_one_by_one_stop_nobody() {
     simulate_isolated(1, async |dice| {
         let mut shop = Shop::open(4, dice).await;

@@ -65,6 +65,31 @@ impl Nodes {
         core
     }
 
+    /// Drains these nodes at the same time, and returns their stores.
+    fn drain_together<const N: usize>(&mut self, ids: [u64; N]) -> [Store; N] {
+        for id in ids {
+            self.set_impediment(id, Impediment::Draining, true);
+        }
+        for id in ids {
+            let now = self.now;
+            self.get(id).mark_member_left(NodeId::from_bits(id), now);
+            self.settle();
+        }
+        let stores = ids.map(|id| self.store(id));
+        ids.into_iter().for_each(|id| self.kill(id));
+        stores
+    }
+
+    /// Returns a network of its own, in which these nodes have started from their stores.
+    fn apart(&self, starts: &[(u64, &Store)]) -> Self {
+        let mut side = Self { now: self.now, ..Self::new([]) };
+        for &(id, store) in starts {
+            side.start_from(id, store.clone());
+        }
+        side.pass_as_members(5 * SECOND);
+        side
+    }
+
     /// Cuts these nodes off from the others, and returns them.
     fn split_off(&mut self, ids: &[u64]) -> Self {
         let mut side = Self { now: self.now, ..Self::new([]) };
@@ -272,15 +297,7 @@ fn a_minority_that_leaves_stays_stopped() {
 #[test]
 fn no_store_of_nodes_that_have_drained_together_goes_on_alone() {
     let mut nodes = Nodes::members(1..=3);
-    for id in 1..=3 {
-        nodes.set_impediment(id, Impediment::Draining, true);
-    }
-    for id in 1..=3 {
-        let now = nodes.now;
-        nodes.get(id).mark_member_left(NodeId::from_bits(id), now);
-        nodes.settle();
-    }
-    let stores = [1, 2, 3].map(|id| nodes.store(id));
+    let stores = nodes.drain_together([1, 2, 3]);
     for (id, mut store) in (11..).zip(stores.clone()) {
         for id in [id, id + 10] {
             nodes.cores.clear();
@@ -294,6 +311,98 @@ fn no_store_of_nodes_that_have_drained_together_goes_on_alone() {
     nodes.pass_as_members(5 * SECOND);
     assert_eq!(nodes.missing(), [[""; 0]; 2]);
     assert!(nodes.cores.values().all(|core| core.may(Act::Fire, nodes.now)));
+}
+
+#[test]
+fn only_a_majority_of_the_nodes_that_have_drained_together_goes_on() {
+    let mut nodes = Nodes::members(1..=5);
+    let [first, second, third, fourth, fifth] = nodes.drain_together([1, 2, 3, 4, 5]);
+    let mut minority = nodes.apart(&[(11, &first), (12, &second)]);
+    assert_eq!((minority.stopped(), minority.missing()[0].len()), (vec![11, 12], 3));
+    let mut majority = nodes.apart(&[(13, &third), (14, &fourth), (15, &fifth)]);
+    assert_eq!(majority.stopped(), NOBODY);
+
+    while let Some((_, core)) = minority.cores.pop_first() {
+        majority.add(core);
+    }
+    majority.pass_as_members(6 * SECOND);
+    assert_eq!(majority.stopped(), NOBODY);
+    assert!(majority.cores.values().all(|core| core.headcount() == (5, 5)));
+}
+
+#[test]
+fn a_new_node_is_one_vote_beside_a_store_of_nodes_that_have_drained_together() {
+    let mut nodes = Nodes::members(1..=5);
+    let stores = nodes.drain_together([1, 2, 3, 4, 5]);
+    let mut side = nodes.apart(&[(11, &stores[0])]);
+    side.start(12);
+    side.pass_as_members(20 * SECOND);
+    assert_eq!(side.stopped(), [11, 12]);
+    side.start(13);
+    side.pass_as_members(5 * SECOND);
+    assert_eq!(side.stopped(), NOBODY);
+}
+
+#[test]
+fn nodes_that_return_after_a_scale_down_neither_win_a_tie_nor_stop_the_rest() {
+    let mut nodes = Nodes::members(1..=4);
+    let [first, second] = nodes.drain_together([1, 2]);
+    assert_eq!(nodes.apart(&[(11, &first), (12, &second)]).stopped(), [11, 12]);
+
+    let mut nodes = Nodes::members(1..=5);
+    let [first, ..] = nodes.drain_together([1, 2, 3, 4]);
+    let returning = nodes.apart(&[(11, &first)]).cores.pop_first().unwrap().1;
+    nodes.pass_as_members(5 * SECOND);
+    nodes.add(returning);
+    for _ in 0..20 {
+        nodes.pass_as_members(STEP);
+        assert!(!nodes.stopped().contains(&5));
+    }
+    assert_eq!((nodes.stopped(), nodes.get(11).headcount()), (vec![], (2, 2)));
+}
+
+#[test]
+fn dismissed_nodes_that_return_stop_nobody_while_they_wait_for_seats() {
+    let mut nodes = Nodes::members(1..=3);
+    let stores = [1, 2].map(|id| nodes.store(id));
+    [1, 2].into_iter().for_each(|id| nodes.kill(id));
+    nodes.pass_as_members(SECOND);
+    let now = nodes.now;
+    assert!([1, 2].iter().all(|&id| nodes.get(3).try_dismiss_member(NodeId::from_bits(id), now)));
+    for (id, store) in (11..).zip(stores) {
+        let is_admitted = false;
+        let returning = nodes.load(id, store, is_admitted);
+        nodes.add(returning);
+    }
+    nodes.pass_as_members(SECOND);
+    assert!(!nodes.stopped().contains(&3));
+}
+
+#[test]
+fn machines_with_empty_disks_that_have_met_first_stand_in_for_their_members() {
+    let mut nodes = Nodes::members(1..=5);
+    let store = nodes.store(5);
+    let mut nodes = Nodes::members([11, 12]);
+    nodes.start_from(15, store);
+    nodes.pass_as_members(5 * SECOND);
+    assert_eq!(nodes.stopped(), NOBODY);
+    assert_eq!(nodes.missing(), [["10.0.0.3:7946", "10.0.0.4:7946"]; 3]);
+}
+
+#[cfg(feature = "node")]
+#[test]
+fn a_killed_node_is_not_awaited_once_its_successor_has_left() {
+    let mut nodes = Nodes::members(1..=2);
+    let store = nodes.store(1);
+    nodes.kill(1);
+    let now = nodes.now;
+    assert!(nodes.get(2).is_cut_off(now));
+    nodes.start_from(11, store);
+    nodes.pass_as_members(5 * SECOND);
+    nodes.drain_together([11]);
+    let now = nodes.now;
+    nodes.get(2).record_departure(NodeId::from_bits(11));
+    assert!(!nodes.get(2).is_cut_off(now));
 }
 
 #[test]
