@@ -110,6 +110,12 @@ impl PushKey {
             _ => false,
         }
     }
+
+    /// Returns whether this key and `other` are those of calls that one run of a client has made, in this order.
+    pub(crate) fn is_earlier_call(&self, other: &Self) -> bool {
+        let calls = self.as_call().zip(other.as_call());
+        calls.is_some_and(|(own, other)| own.0 == other.0 && own.1 < other.1)
+    }
 }
 
 impl PartialEq for PushKey {

@@ -21,7 +21,7 @@ impl Core {
     /// Sets or ends an impediment that only the driver knows of, such as a missing seat.
     pub fn set_impediment(&mut self, impediment: Impediment, holds: bool, now: Instant) {
         if impediment == Impediment::Draining && holds {
-            self.members.records.handle_drain();
+            self.members.records.handle_drain(now);
         }
         self.condition.report(impediment, holds);
         self.refresh_condition(now);

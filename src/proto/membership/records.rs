@@ -35,6 +35,9 @@ use crate::{
     proto::{RecordKey, Records, SmallMap},
 };
 
+/// A node that begins to drain this soon after a goodbye drains together with that member. Signals to all take a while.
+const TOGETHER_WITHIN: Duration = Duration::from_secs(1);
+
 /// The records of all members, and this node's part in them.
 #[derive(Debug)]
 pub(crate) struct MemberRecords {
@@ -179,8 +182,13 @@ impl MemberRecords {
     }
 
     /// Notes that this node has begun to drain.
-    pub(crate) fn handle_drain(&mut self) {
-        self.own_departure = self.own_departure.or_else(|| Some(self.next_departure()));
+    pub(crate) fn handle_drain(&mut self, now: Instant) {
+        let just_left = self.entries().filter(|entry| {
+            entry.record.state == Standing::Left && now < entry.set_at + TOGETHER_WITHIN
+        });
+        let together = just_left.map(|entry| entry.record.departure).min();
+        self.own_departure =
+            self.own_departure.or(together).or_else(|| Some(self.next_departure()));
     }
 
     /// Takes the place of the first of a store's `writers` that has a record. If that one has left, this node awaits

@@ -142,6 +142,13 @@ impl OpenPush {
         self.effects.insert(index, event.id);
     }
 
+    /// Returns whether its client has sent it before `other`. A client keeps the order of its calls only for each topic.
+    fn is_before(&self, other: &Self) -> bool {
+        self.key.is_before(&other.key)
+            || self.key.is_earlier_call(&other.key)
+                && queues::topic_of(&self.message) == queues::topic_of(&other.message)
+    }
+
     /// Returns whether this is a client's request about its channels, which no handler receives.
     pub(crate) fn is_request(&self) -> bool {
         queues::is_request(&self.key, &self.message)
@@ -456,7 +463,7 @@ impl Inbox {
 
     /// Adds an open push at the end, or before later ones of the same run.
     fn insert(&mut self, push: OpenPush) {
-        let at = self.open.iter().position(|other| push.key.is_before(&other.key));
+        let at = self.open.iter().position(|other| push.is_before(other));
         reserve_first(&mut self.open);
         self.open.insert(at.unwrap_or(self.open.len()), push);
     }
@@ -818,6 +825,16 @@ mod tests {
         let next = || inbox.begin(Runner(at(9)), |_| true).map(|push| push.key.clone());
         let told: Vec<_> = std::iter::from_fn(next).collect();
         assert_eq!(told, [1, 2, 3, 4].map(key));
+    }
+
+    #[test]
+    fn a_call_that_a_partition_has_kept_away_begins_before_later_ones() {
+        let (mut inbox, now) = (Inbox::default(), start());
+        for number in [3, 4, 2] {
+            inbox.accept(push(call(1, number), number), now);
+        }
+        let open = Vec::from_iter(inbox.open().map(|push| push.key.clone()));
+        assert_eq!(open, [2, 3, 4].map(|number| call(1, number)));
     }
 
     #[test]

@@ -331,6 +331,17 @@ fn only_a_majority_of_the_nodes_that_have_drained_together_goes_on() {
 }
 
 #[test]
+fn nodes_that_drain_within_a_second_have_drained_together() {
+    for (pause, stopped) in [(STEP, vec![13]), (2 * SECOND, vec![])] {
+        let mut nodes = Nodes::members(1..=3);
+        nodes.drain_together([1, 2]);
+        nodes.pass_as_members(pause);
+        let [last] = nodes.drain_together([3]);
+        assert_eq!(nodes.apart(&[(13, &last)]).stopped(), stopped);
+    }
+}
+
+#[test]
 fn a_new_node_is_one_vote_beside_a_store_of_nodes_that_have_drained_together() {
     let mut nodes = Nodes::members(1..=5);
     let stores = nodes.drain_together([1, 2, 3, 4, 5]);
