@@ -81,6 +81,9 @@ pub const REFUSED_FOR: Duration = Duration::from_secs(10 * 60);
 /// How long any other lost node is remembered. Its return is then not a first contact.
 const LOST_FOR: Duration = Duration::from_secs(60);
 
+/// A node that has not run for this long may have seemed dead to its peers.
+const LONG_PAUSE: Duration = Duration::from_millis(1_250);
+
 /// How many nodes may be active. Neither limit is zero, so the first node may always be active.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
@@ -156,6 +159,7 @@ pub struct Licensing {
     has_starting_rival: bool,
     /// When the node found its cluster, or else started.
     cluster_found_at: Instant,
+    last_run_at: Instant,
     over_limit: Option<Excess>,
     others: SmallMap<NodeId, OtherNode>,
 }
@@ -213,6 +217,7 @@ impl Licensing {
             lacks_member_requests: false,
             has_starting_rival: false,
             cluster_found_at: now,
+            last_run_at: now,
             over_limit: None,
             others: SmallMap::new(),
         }
@@ -292,6 +297,7 @@ impl Licensing {
     /// shortly after it found its cluster. These steps pause while it searches for the cluster, awaits its members'
     /// requests, or is stopped.
     pub fn handle_timeout(&mut self, now: Instant) {
+        self.notice_pause(now);
         self.forget_lost_nodes(now);
         self.mark_nodes_over_limit(now);
         let active = self.rank();
@@ -462,6 +468,16 @@ impl Licensing {
             let keeps_mark = other.is_live() || other.is_refused(now);
             let since = other.over_limit_since.unwrap_or(now);
             other.over_limit_since = (is_over && keeps_mark).then_some(since);
+        }
+    }
+
+    /// Restarts the grace of the nodes over the limit after a pause. They did so too, when this node's seat seemed free.
+    fn notice_pause(&mut self, now: Instant) {
+        let before = std::mem::replace(&mut self.last_run_at, now);
+        if now >= before + LONG_PAUSE {
+            for other in self.others.values_mut().filter(|other| !other.is_refused(before)) {
+                other.over_limit_since = None;
+            }
         }
     }
 

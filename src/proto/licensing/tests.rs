@@ -370,6 +370,22 @@ fn peers_refuse_only_a_node_that_stays_active_over_the_limit() {
     assert_eq!(world.refused(), BTreeSet::new());
 }
 
+/// The other node has taken this one for dead meanwhile, so its grace has begun again.
+#[test]
+fn a_node_that_stood_still_gives_an_excess_node_its_grace_again() {
+    let mut world = World::new(1, 1);
+    world.join();
+    world.run(5_000);
+    let late = world.join();
+    world.machines[late].is_honest = false;
+    world.run(20_000);
+    world.now += 3_000;
+    world.run(34_000);
+    assert_eq!(world.refused(), BTreeSet::new());
+    world.run(2_000);
+    assert_eq!(world.refused().len(), 1);
+}
+
 /// Goal: without partitions there are never more active nodes than allowed. With partitions, the
 /// limit holds again 40 s after they have healed, and no node that was active before gives way. No
 /// node that gives way is refused. Where nodes wait, every place is taken in the end.
