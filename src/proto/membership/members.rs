@@ -196,7 +196,11 @@ impl Members {
         }
         let has_waited =
             !lacks_backlog && self.hold().is_some_and(|hold| hold.lasting_since(now).is_some());
-        self.records.missing(liveness, has_waited, now)
+        let mut missing = self.records.missing(liveness, has_waited, now);
+        // In a minority, no node gets its seat. Otherwise one without a seat may be refused in a moment.
+        let is_minority = self.watch.is_some_and(|watch| watch.is_minority);
+        missing.retain(|member| !is_minority || liveness.is_lost(member.id));
+        missing
     }
 
     /// Returns whether there is any record to keep true.

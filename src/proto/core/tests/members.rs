@@ -390,6 +390,20 @@ fn dismissed_nodes_that_return_stop_nobody_while_they_wait_for_seats() {
 }
 
 #[test]
+fn nodes_that_wait_for_a_majority_without_seats_do_not_miss_each_other() {
+    let mut nodes = Nodes::members(1..=5);
+    let stores = [1, 2].map(|id| nodes.store(id));
+    nodes.cores.clear();
+    for (id, store) in (11..).zip(stores) {
+        let is_admitted = false;
+        let waiting = nodes.load(id, store, is_admitted);
+        nodes.add(waiting);
+    }
+    nodes.pass_as_members(5 * SECOND);
+    assert_eq!(nodes.missing(), [["10.0.0.3:7946", "10.0.0.4:7946", "10.0.0.5:7946"]; 2]);
+}
+
+#[test]
 fn machines_with_empty_disks_that_have_met_first_stand_in_for_their_members() {
     let mut nodes = Nodes::members(1..=5);
     let store = nodes.store(5);
