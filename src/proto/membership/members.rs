@@ -54,7 +54,7 @@ pub struct MemberRules {
 pub struct MemberFacts {
     /// This node and its live peers, each with its address.
     pub addrs: Vec<(NodeId, SocketAddr)>,
-    /// False while the licence may still refuse this node.
+    /// False while the licence may still refuse this node, or too few nodes run to found a cluster.
     pub is_admitted: bool,
 }
 
