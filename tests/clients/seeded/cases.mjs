@@ -70,7 +70,11 @@ const CASES = {
     const refuse = (to) => (to.head(503, { "X-Atmosphere-error": "this node sees no majority", "Retry-After": "1" }), to.end(), () => {});
     let refusals = 0;
     cluster.request = (request, to) => (request.method !== "POST" && refusals-- > 0 ? refuse(to) : serve(request, to));
-    for (const [refused, expected] of [[2, ["connected"]], [3, ["connected", "reconnecting", "connected"]]]) {
+    const rounds = [
+      { refused: 2, expected: ["connected"] },
+      { refused: 3, expected: ["connected", "reconnecting", "connected"] },
+    ];
+    for (const { refused, expected } of rounds) {
       refusals = refused;
       cluster.publish("/live", `before ${refused}`);
       await clock.pass(3000);
