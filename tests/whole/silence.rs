@@ -71,7 +71,7 @@ fn nodes_that_start_on_a_split_network_say_so_until_it_heals() {
                 );
                 assert_eq!(
                     is_ready(&node).await,
-                    size >= least.max(2),
+                    size >= least && 2 * size > machines,
                     "\nbroken: no silence: seed {seed}, sides {sides:?}"
                 );
             }
