@@ -300,6 +300,8 @@ impl Story {
     fn pass_time(&mut self) {
         let days = self.dice.pick(&[15, 30, 45, 170, 340]);
         self.account.pass(days);
+        // In virtual time, a core keeps the calendar of its start. So it differs from that of a later pod.
+        self.has_wrong_clock = true;
         let warning = self.account.warning();
         self.steps.step(warning.unwrap_or("days"), format!("{days} days pass: {warning:?}"));
     }
