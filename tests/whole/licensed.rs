@@ -12,7 +12,7 @@ use futures_util::{FutureExt, future::join_all};
 
 use super::{
     check_seeds,
-    cluster::{Cluster, addr},
+    cluster::{Cluster, addr, until},
     deploys::site::get,
     dice::Dice,
     isolated,
@@ -155,11 +155,18 @@ fn standbys_that_are_cut_off_together_take_no_seats() {
         for machine in 0..5 {
             cluster.try_start(machine, configure).await.unwrap();
         }
-        tokio::time::sleep(Duration::from_secs(5)).await;
+        let timeout = Duration::from_secs(15);
+        let lists_standbys =
+            |machine| cluster.node(machine).licensing().unwrap().standbys.len() == 2;
+        let misses_peers = |machine| {
+            cluster.node(machine).report().warnings.iter().any(|warning| warning.kind == "missing")
+        };
+        until("two nodes stand by", timeout, || (0..5).all(lists_standbys)).await;
         cluster.net.split(&[0, 1, 2], &[3, 4]);
-        tokio::time::sleep(Duration::from_secs(15)).await;
+        until("all warn of the partition", timeout, || (0..5).all(misses_peers)).await;
         cluster.net.heal();
-        tokio::time::sleep(Duration::from_secs(15)).await;
+        until("they meet", timeout, || cluster.see_each_other(&[0, 1, 2, 3, 4])).await;
+        until("two nodes stand by again", timeout, || (0..5).all(lists_standbys)).await;
         for machine in 0..5 {
             let licensing = cluster.node(machine).licensing().unwrap();
             assert_eq!((licensing.used, licensing.peak), (3, 3));

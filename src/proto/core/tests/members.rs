@@ -76,7 +76,9 @@ impl Nodes {
             self.settle();
         }
         let stores = ids.map(|id| self.store(id));
-        ids.into_iter().for_each(|id| self.kill(id));
+        for id in ids {
+            self.kill(id);
+        }
         stores
     }
 
@@ -376,7 +378,8 @@ fn nodes_that_return_after_a_scale_down_neither_win_a_tie_nor_stop_the_rest() {
 fn dismissed_nodes_that_return_stop_nobody_while_they_wait_for_seats() {
     let mut nodes = Nodes::members(1..=3);
     let stores = [1, 2].map(|id| nodes.store(id));
-    [1, 2].into_iter().for_each(|id| nodes.kill(id));
+    nodes.kill(1);
+    nodes.kill(2);
     nodes.pass_as_members(SECOND);
     let now = nodes.now;
     assert!([1, 2].iter().all(|&id| nodes.get(3).try_dismiss_member(NodeId::from_bits(id), now)));
