@@ -40,7 +40,7 @@ use crate::{
     },
     hub::{Incident, Links},
     id::NodeId,
-    proto::{Announcement, Core, Departure, Impediment, Member, MemberEvent, Roster, SmallMap},
+    proto::{Act, Announcement, Core, Departure, Member, MemberEvent, Roster, SmallMap},
 };
 
 /// How long the node with the higher id waits for the other one to dial.
@@ -728,9 +728,7 @@ impl MeshTask {
         ClusterFacts {
             members: members.into_iter().map(|(node, addr)| (node, (addr, state(node)))).collect(),
             is_searching,
-            is_stopped: [Impediment::Minority, Impediment::TooFew]
-                .into_iter()
-                .any(|impediment| self.local.hub.impediments().contains(impediment)),
+            is_stopped: !self.local.hub.may(Act::TakeSeat),
             lacks_discovered_peer: join_status.reachability().silent_discovered_peers() > 0,
         }
     }

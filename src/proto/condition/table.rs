@@ -98,6 +98,8 @@ pub enum Act {
     Own,
     /// Let sessions expire.
     Expire,
+    /// Take a licensed seat. It keeps one that it has.
+    TakeSeat,
 }
 
 /// What an impediment does to the acts of its node.
@@ -176,6 +178,7 @@ impl Impediment {
                 Fire,
                 Adopt,
                 Expire,
+                TakeSeat,
             ]),
             Self::Behind => {
                 Row { blocks: &[Ready, Admit, Serve, Post, Read], yields: &[TakeJob, Fire, Adopt] }
