@@ -48,7 +48,6 @@ struct Search {
     peer_discovered_at: Option<Instant>,
     /// True if this node is among its own seeds, so that it may begin a cluster while the others are down.
     is_seed: bool,
-    has_link: bool,
 }
 
 impl JoinStatus {
@@ -60,7 +59,6 @@ impl JoinStatus {
             last_refusal: None,
             peer_discovered_at: None,
             is_seed: false,
-            has_link: false,
         });
     }
 
@@ -138,14 +136,10 @@ impl JoinStatus {
     /// Once enough peers are linked for `min_nodes`, `wanted_peers` becomes zero for good, so a later loss does not
     /// make the node unready. Peers that may still leave for lack of a licensed seat do not count.
     pub(crate) fn handle_links(&self, links: Links, now: Instant) {
-        let has_link = links.count > 0;
         if links.count - links.without_seat >= self.wanted_peers.load(Ordering::Relaxed) {
             self.wanted_peers.store(0, Ordering::Relaxed);
         }
         self.reachability().handle_links(links, now);
-        if let Some(search) = &mut *self.search.lock() {
-            search.has_link = has_link;
-        }
         self.update(now, |_| ());
     }
 
@@ -176,7 +170,7 @@ impl JoinStatus {
         of_search.or_else(|| self.is_too_small().then_some(TOO_SMALL))
     }
 
-    /// Returns whether the node and its peers are too few to found a cluster. It then becomes no member.
+    /// Returns whether the node and its peers are too few to begin a cluster. It then writes no member record.
     pub(crate) fn awaits_majority(&self) -> bool {
         self.is_outnumbered() && self.search.lock().is_some()
     }
@@ -193,8 +187,9 @@ impl JoinStatus {
     /// Ends the search if nothing keeps the node waiting. Otherwise applies `change` to it.
     fn update(&self, now: Instant, change: impl FnOnce(&mut Search)) {
         let is_outnumbered = self.is_outnumbered();
+        let has_found = self.reachability().linked() > 0 && !is_outnumbered;
         let mut current = self.search.lock();
-        current.take_if(|search| search.obstacle(is_outnumbered, now).is_none());
+        current.take_if(|search| has_found || search.obstacle(is_outnumbered, now).is_none());
         if let Some(search) = &mut *current {
             change(search);
         }
@@ -210,7 +205,6 @@ impl Search {
     fn obstacle(&self, is_outnumbered: bool, now: Instant) -> Option<&'static str> {
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now < at + FAILURE_COUNTS_FOR);
         match self.reachable_since {
-            _ if self.has_link && !is_outnumbered => None,
             None if self.has_backplane => {
                 Some("this node has never reached its backplane: see its log")
             }
@@ -222,7 +216,7 @@ impl Search {
                 Some("this node is looking for the other nodes")
             }
             Some(_) if is_outnumbered => Some(
-                "most of the nodes that discovery names have not answered: start them, or set \
+                "too few of the nodes that discovery names have answered: start more, or set \
                 EXOSPHERE_ALLOW_SPLIT_BRAIN=true",
             ),
             Some(since)

@@ -14,7 +14,7 @@ impl Hub {
     /// Keeps the records of members true, until the node ends. It checks after each change of the roster or of this
     /// node's impediments, and periodically unless the node has never had a peer.
     ///
-    /// `is_admitted` returns false while the licence may still refuse this node, or it may found no cluster.
+    /// `is_admitted` returns false while the licence may still refuse this node, or too few nodes run to begin a cluster.
     pub(crate) async fn watch_members(
         &self,
         mut rosters: watch::Receiver<Roster>,

@@ -471,7 +471,8 @@ impl Licensing {
         }
     }
 
-    /// Restarts the grace of the nodes over the limit after a pause. They did so too, when this node's seat seemed free.
+    /// After a pause of this node, begins the grace of the nodes over the limit again. They have taken this one for dead
+    /// meanwhile, so their own count of the grace has begun again too.
     fn notice_pause(&mut self, now: Instant) {
         let before = std::mem::replace(&mut self.last_run_at, now);
         if now >= before + LONG_PAUSE {

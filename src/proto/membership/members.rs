@@ -54,7 +54,7 @@ pub struct MemberRules {
 pub struct MemberFacts {
     /// This node and its live peers, each with its address.
     pub addrs: Vec<(NodeId, SocketAddr)>,
-    /// False while the licence may still refuse this node, or too few nodes run to found a cluster.
+    /// False while the licence may still refuse this node, or too few nodes run to begin a cluster.
     pub is_admitted: bool,
 }
 
@@ -197,7 +197,7 @@ impl Members {
         let has_waited =
             !lacks_backlog && self.hold().is_some_and(|hold| hold.lasting_since(now).is_some());
         let mut missing = self.records.missing(liveness, has_waited, now);
-        // In a minority, no node gets its seat. Otherwise one without a seat may be refused in a moment.
+        // A live node without a seat is listed, because it may be refused. In a minority, it only waits for a majority.
         let is_minority = self.watch.is_some_and(|watch| watch.is_minority);
         missing.retain(|member| !is_minority || liveness.is_lost(member.id));
         missing

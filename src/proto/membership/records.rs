@@ -160,7 +160,7 @@ impl MemberRecords {
         self.met.insert(peer);
     }
 
-    /// Notes which members are awaited. Of several stores, the latest knows best.
+    /// Notes which members are awaited: those of the live member that left last, and none if a live member awaits nobody.
     pub(super) fn note_awaited(&mut self, liveness: &Liveness) {
         let live = self.entries().filter(|entry| !liveness.is_lost(entry.id));
         let awaits = live.map(|entry| entry.record.awaits_from);
