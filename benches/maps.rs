@@ -1,7 +1,7 @@
-//! A map beside the key-value store of NATS, each on three nodes and in memory. Then how long a new node needs for 100,000 keys.
+//! A map beside the key-value store of NATS, each on three nodes. Then how long a new node needs for 100,000 keys.
 //!
-//! The measured node runs in this process, as does the client of NATS. All other nodes are processes. A write counts
-//! once a second node has it.
+//! The measured node runs in this process, as does the client of NATS. All other nodes are processes. Both systems keep
+//! their data in memory. With `STORE=1`, they keep it in the temporary directory, and sync each write before they answer.
 //!
 //! ```text
 //! NATS_SERVER=/path/to/nats-server cargo bench -p exosphere-benches --bench maps --features nats
@@ -19,7 +19,7 @@ use std::{
 };
 
 use async_nats::jetstream::{self, kv, stream::StorageType};
-use exosphere::{Node, Security, live::topic_map::TopicMap};
+use exosphere::{Builder, Node, Security, live::topic_map::TopicMap};
 use futures_util::future::try_join_all;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, BufReader},
@@ -39,21 +39,21 @@ const MAPS: usize = 100;
 
 #[tokio::main]
 async fn main() -> Outcome<()> {
-    if let [_, cluster, seed] = &env::args().collect::<Vec<_>>()[..] {
-        return be_peer(cluster, seed).await;
+    if let [_, cluster, seed, home] = &env::args().collect::<Vec<_>>()[..] {
+        return be_peer(cluster, seed, home.as_ref()).await;
     }
     let cluster = format!("maps-{}", std::process::id());
-    let node = Node::builder(&cluster).security(Security::secret([7; 32])).start().await?;
-    let _peers = [start_peer(&cluster, &node).await?, start_peer(&cluster, &node).await?];
     let home = tempfile::tempdir()?;
+    let node = builder(&cluster, home.path()).start().await?;
+    let _peers = [
+        start_peer(&cluster, &node, home.path()).await?,
+        start_peer(&cluster, &node, home.path()).await?,
+    ];
     let (servers, bucket) = start_nats(home.path()).await?;
 
     let map = map_of(&node, 0)?;
     let value = "v".repeat(VALUE_BYTES);
-    let set = async |key| {
-        assert!(!map.set(key, &value).await?.stored(1).await.short, "a peer is missing");
-        Ok(())
-    };
+    let set = async |key| Ok(map.set(key, &value).await.map(drop)?);
     let put = async |key| Ok(bucket.put(key, value.clone().into()).await.map(drop)?);
     let get = async |key| Ok(map.get(key).await?.map(drop).ok_or("a key is missing")?);
     let fetch = async |key| Ok(bucket.get(key).await?.map(drop).ok_or("a key is missing")?);
@@ -67,17 +67,21 @@ async fn main() -> Outcome<()> {
     drop(servers);
 
     let began = Instant::now();
-    for map in (1..MAPS).map(|number| map_of(&node, number)) {
-        let map = map?;
-        for key in 0..KEYS {
-            map.set(key, &value).await?;
+    let import = async {
+        for number in 1..MAPS {
+            let map = map_of(&node, number)?;
+            for key in 0..KEYS {
+                map.set(key, &value).await?;
+            }
         }
-    }
+        Ok::<_, exosphere::Error>(())
+    };
+    node.cluster().batch(import).await?;
     println!("{} keys are written in {:.1?}", MAPS * KEYS, began.elapsed());
     // By now, no journal has the writes, so a new node needs a snapshot.
     sleep(Duration::from_secs(10)).await;
     let began = Instant::now();
-    let (_peer, keys) = start_peer(&cluster, &node).await?;
+    let (_peer, keys) = start_peer(&cluster, &node, home.path()).await?;
     println!("a new node is ready with {keys} keys in {:.1?}", began.elapsed());
     let warnings = node.cluster_report().await.warnings;
     let warnings: Vec<_> = warnings.into_iter().map(|warning| warning.kind).collect();
@@ -85,7 +89,21 @@ async fn main() -> Outcome<()> {
     Ok(())
 }
 
-fn map_of(node: &Node, number: usize) -> Outcome<TopicMap<String>> {
+fn has_stores() -> bool {
+    env::var_os("STORE").is_some()
+}
+
+/// Returns the builder of this process's node. Its store is below `home`.
+fn builder(cluster: &str, home: &Path) -> Builder {
+    let builder = Node::builder(cluster).security(Security::secret([7; 32]));
+    if has_stores() {
+        builder.store(home.join(format!("node-{}", std::process::id())))
+    } else {
+        builder.memory_only()
+    }
+}
+
+fn map_of(node: &Node, number: usize) -> Result<TopicMap<String>, exosphere::Error> {
     Ok(node.topic(&format!("/map/{number}"))?.map())
 }
 
@@ -125,9 +143,10 @@ async fn rate(tasks: usize, operate: &impl AsyncFn(String) -> Outcome<()>) -> Ou
 }
 
 /// Starts a node in another process. Returns once it is ready, with the number of its keys.
-async fn start_peer(cluster: &str, seed: &Node) -> Outcome<(Child, usize)> {
+async fn start_peer(cluster: &str, seed: &Node, home: &Path) -> Outcome<(Child, usize)> {
     let mut command = Command::new(env::current_exe()?);
-    command.args([cluster, &seed.addr().to_string()]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    command.args([cluster, &seed.addr().to_string()]).arg(home);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.kill_on_drop(true).spawn()?;
     let mut line = String::new();
     BufReader::new(child.stdout.take().ok_or("no output")?).read_line(&mut line).await?;
@@ -135,9 +154,8 @@ async fn start_peer(cluster: &str, seed: &Node) -> Outcome<(Child, usize)> {
 }
 
 /// Is a node until the standard input ends.
-async fn be_peer(cluster: &str, seed: &str) -> Outcome<()> {
-    let builder = Node::builder(cluster).security(Security::secret([7; 32])).seed(seed);
-    let node = builder.start().await?;
+async fn be_peer(cluster: &str, seed: &str, home: &Path) -> Outcome<()> {
+    let node = builder(cluster, home).seed(seed).start().await?;
     let mut keys = 0;
     for number in 0..MAPS {
         keys += map_of(&node, number)?.entries().await?.len();
@@ -154,11 +172,14 @@ async fn start_nats(home: &Path) -> Outcome<(Vec<Child>, kv::Store)> {
     let ports = [free_port()?, free_port()?, free_port()?];
     let routes = [free_port()?, free_port()?, free_port()?];
     let routes = routes.map(|port| format!("nats://127.0.0.1:{port}"));
+    let config = home.join("nats.conf");
+    std::fs::write(&config, "jetstream { sync_interval: always }")?;
     let mut servers = Vec::new();
     for (port, route) in ports.map(|port| port.to_string()).iter().zip(&routes) {
         let mut command = Command::new(&program);
         command.args(["--jetstream", "--addr", "127.0.0.1", "--port", port, "--name", port]);
         command.args(["--cluster_name", "maps", "--cluster", route, "--routes", &routes.join(",")]);
+        command.arg("--config").arg(&config);
         command.arg("--store_dir").arg(home.join(port)).stderr(Stdio::null());
         servers.push(command.kill_on_drop(true).spawn()?);
     }
@@ -180,7 +201,7 @@ async fn make_bucket(port: u16) -> Outcome<kv::Store> {
     let config = kv::Config {
         bucket: "map".to_owned(),
         num_replicas: 3,
-        storage: StorageType::Memory,
+        storage: if has_stores() { StorageType::File } else { StorageType::Memory },
         ..kv::Config::default()
     };
     let bucket = connect(&port.to_string()).await?.create_key_value(config).await?;

@@ -41,7 +41,6 @@ async fn main() -> Result<(), exosphere::Error> {
     // A third node would need a licence. This example has no vendor's key, so it accepts none.
     let builder = Node::builder("hello").max_unlicensed_nodes(2, []);
     let node = builder.mount(app).from_env().start().await?;
-    node.drain_on_signal();
     let page = get(Html(include_str!("hello.html")));
     let routes = Router::new().route("/", page).fallback_service(node.service());
     let server = match node.listen(addr) {

@@ -45,6 +45,7 @@ mod questions;
 mod reachability;
 mod rechecks;
 mod renewals;
+mod safety;
 pub(crate) mod shared_state;
 mod socket_queue;
 mod statistics;
@@ -78,8 +79,8 @@ use crate::{
     id::{NodeId, SessionId, TopicName},
     proto::{
         Attached, AttachmentKey, AudienceKey, Batch, ClientLocation, Close, Core, CoreLimits,
-        Deadlines, Detachment, NodeEvent, Post, PostKey, Posted, PublicUrls, SessionRecord,
-        SubscriptionKey, Verdict, WatchKey,
+        Deadlines, Demand, Detachment, NodeEvent, Post, PostKey, Posted, PublicUrls, Reach,
+        SessionRecord, SubscriptionKey, Verdict, WatchKey,
     },
 };
 use condition::ConditionCopy;
@@ -118,6 +119,7 @@ pub(crate) use self::{
         AnswerSlot, CurrentCall, PushScope, current_push, current_question, set_answered,
     },
     reachability::{FailedLookup, Links, Reachability},
+    safety::NotSafe,
     socket_queue::{QueueClosed, SocketCall, SocketQueue, SocketWrite, Subprotocol},
     store_writer::StoreWriter,
     warnings::{ActiveWarnings, Incident, Warnings},
@@ -172,6 +174,10 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(25);
 /// The reason that a client receives when its credential has expired.
 pub(crate) const EXPIRED: &str = "the credential has expired; connect again with a new one";
 
+/// What an application must do before it may write to a map.
+pub(crate) const NO_STORE: &str = "a restart would empty the maps, because the node has no store: add `.store(\"data\")` to its \
+    builder, or set EXOSPHERE_STORE. If they may be lost, add `.memory_only()`, or set EXOSPHERE_MEMORY_ONLY=true";
+
 /// The next step of an attachment.
 #[derive(Debug)]
 pub(crate) enum AttachmentStep {
@@ -220,6 +226,8 @@ pub(crate) struct Hub {
     awaited: awaited::LastCount,
     /// The thread that writes the store, if there is one.
     store_writer: OnceLock<StoreWriter>,
+    /// False if the application has chosen neither a store nor memory for its maps.
+    keeps_maps: bool,
 }
 
 /// Everything that the hub's lock guards: the core, and the tasks and callers that wait for it.
@@ -276,6 +284,8 @@ struct AttachmentSlot {
     awaits_last_answer: bool,
     /// The messages to write before `ended`. Once they are taken, it stays empty until the close is taken, too.
     final_messages: Option<Box<Batch>>,
+    /// What must be safe before the connection may write its last answers, and end.
+    last_demand: Option<Demand>,
     connection: Connection,
     request: Option<ClientRequest>,
     /// When the client attached.
@@ -343,7 +353,19 @@ impl Hub {
             #[cfg(feature = "control")]
             awaited: awaited::LastCount::default(),
             store_writer: OnceLock::new(),
+            keeps_maps: true,
         }
+    }
+
+    /// Sets whether the application may write to maps.
+    pub(crate) fn with_maps(mut self, keeps_maps: bool) -> Self {
+        self.keeps_maps = keeps_maps;
+        self
+    }
+
+    #[cfg(feature = "live")]
+    pub(crate) fn keeps_maps(&self) -> bool {
+        self.keeps_maps
     }
 
     /// Returns the id of this node.
@@ -371,8 +393,8 @@ impl Hub {
 
     /// Runs `act` on the core, and then does the work that follows from it.
     ///
-    /// Also notes how many topics `act` has created, for the rate limit on new topics, and samples the latency of a
-    /// message that it has published.
+    /// Also notes how many topics `act` has created, for the rate limit on new topics, and whether the current call has
+    /// written. Samples the latency of a message that `act` has published.
     ///
     /// # Panics
     ///
@@ -380,7 +402,11 @@ impl Hub {
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut Core, Instant) -> T) -> T {
         self.change(|state, now| {
             let opened_before = state.core.replica().topics().opened();
+            let journal_before = state.core.demand(Reach::Copies);
             let value = act(&mut state.core, now);
+            if state.core.demand(Reach::Copies) != journal_before {
+                CurrentCall::try_note_write(Reach::Copies);
+            }
             match state.core.replica().topics().opened() - opened_before {
                 0 => {}
                 topics => note_opened_topics(topics),
@@ -482,6 +508,7 @@ impl Hub {
                 loan: None,
                 ended: state.shutdown_close.clone(),
                 final_messages: None,
+                last_demand: None,
                 awaits_last_answer: false,
                 connection,
                 request,
@@ -668,9 +695,7 @@ impl Hub {
 
     /// Sets the thread that writes the store from now on. Only the first call has an effect.
     pub(crate) fn set_store_writer(&self, store_writer: StoreWriter) {
-        if self.store_writer.set(store_writer).is_ok() {
-            self.with(|core, _| core.handle_disk());
-        }
+        self.store_writer.get_or_init(|| store_writer).wake();
     }
 
     /// Returns the thread that writes the store, if there is one.
@@ -696,6 +721,14 @@ impl Drop for Hub {
 }
 
 impl LockedState {
+    /// Keeps a connection from ending until `demand` is met, and wakes it then.
+    fn hold_end(&mut self, key: AttachmentKey, demand: Demand) {
+        if let Some(slot) = self.slots.get_mut(&key) {
+            slot.last_demand = Some(slot.last_demand.map_or(demand, |earlier| earlier.and(demand)));
+            self.core.wake_when_safe(key, demand);
+        }
+    }
+
     /// Returns the slot of a session whose client is attached here.
     fn slot_of(&mut self, session: SessionId) -> Option<&mut AttachmentSlot> {
         self.slots.get_mut(&self.core.attachment_of(session)?)

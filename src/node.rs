@@ -25,6 +25,7 @@ mod operations;
 mod operator_requests;
 #[cfg(feature = "sqlx-0_9")]
 mod postgres;
+mod signals;
 #[cfg(feature = "socketio")]
 mod socketio;
 mod start_error;
@@ -122,6 +123,8 @@ struct Inner {
     license_store: Option<Arc<licensing::LicenseStore>>,
     /// How many messages the shutdown has lost, if any.
     lost_messages: OnceLock<usize>,
+    /// True once a signal has begun a drain.
+    has_taken_signal: std::sync::atomic::AtomicBool,
     limits: Mutex<Limits>,
 }
 

@@ -44,6 +44,7 @@ mod pushing;
 mod readers;
 mod replica;
 mod replication;
+mod safety;
 mod sessions;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -142,6 +143,7 @@ pub use replication::{
     snapshot::Snapshot,
     uptime::Tick,
 };
+pub use safety::{Demand, Reach, Safety};
 #[cfg(feature = "node")]
 pub(crate) use sessions::audience::Identity;
 #[cfg(feature = "node")]

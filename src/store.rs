@@ -11,19 +11,20 @@
 //!   7.journal         what happened then, one record after another
 //!   8.checkpoint      all that was known when journal 8 began
 //!   8.journal         what happened since
+//!   5.journal.damaged a file that could not be read, until an operator deletes it
 //! ```
 //!
 //! A checkpoint is written in slices, next to the journal that continues it. It gets its name once
 //! all of it is on the disk, and counts only from then on. After that, all files older than the
-//! checkpoint before it are removed. If one of the two checkpoints cannot be read, the other one
-//! and both journals still hold everything.
+//! checkpoint before it are removed. If the newer checkpoint cannot be read, the older one
+//! and both journals replace it, unless it has a peer's snapshot.
 //!
 //! So a directory is never larger than two checkpoints, three journals, and the written part of a
-//! further checkpoint. A journal ends at 64 MiB, or at twice the size of the checkpoint before it.
+//! further checkpoint. A journal ends at 64 MiB, or at twice the size of the checkpoint before it, or after 8 hours.
 //!
 //! Each record has a checksum, seeded with the checksum of the file's header. So only a record that was
-//! written to this very file is accepted. A journal is read up to the first record that is damaged or
-//! incomplete. The rest is ignored, and reported in the log and in [`Recovered`].
+//! written to this very file is accepted. Each sync of a journal is followed by a mark. A bad record before
+//! such a mark is damage. One after the last mark is a write that a power cut has torn, and ends the journal.
 //!
 //! # Why a log of our own
 //!
@@ -45,8 +46,8 @@
 //! # When the disk fails
 //!
 //! After a write or a sync has failed, nothing more is written to those files. Nobody can know what
-//! is in them after a failed sync, and a second sync would report success. The node continues in
-//! memory, and reports that. After a pause it begins new files, with a checkpoint of all that it
+//! is in them after a failed sync, and a second sync would report success. The node accepts
+//! no work meanwhile. After a pause it begins new files, with a checkpoint of all that it
 //! knows then. Once that is on the disk, the store works again. Until then, the old files stay. The
 //! files of a failed attempt are removed, so that a full disk does not become fuller. On a full disk, the older of the
 //! two checkpoints and its journal make room too.
@@ -60,6 +61,7 @@ pub(crate) mod fuzz;
 mod head;
 pub(crate) mod licenses;
 mod reader;
+mod record;
 #[cfg(test)]
 mod tests;
 
@@ -80,12 +82,17 @@ pub struct Recovered {
     /// How many records were intact but unusable, because they depend on lost records. Other nodes may still
     /// have the lost ones.
     pub unfit: u64,
-    /// Where files were cut. A node that was killed while it wrote leaves one cut, at the end,
-    /// after all that was reported as stored. Any other cut is damage.
+    /// Where files could not be read on. A node that was killed while it wrote leaves one cut, at the end,
+    /// after all that was reported as stored.
     pub cuts: Vec<Cut>,
+    /// The files in which something cannot be read that was reported as stored. They are kept, with the ending `.damaged`.
+    pub damaged: Vec<String>,
+    /// The first file that is damaged or missing, and that no other file replaces. A peer has given the node its data, or
+    /// an operator has [accepted the loss](crate::Builder::accept_loss).
+    pub lost_in: Option<String>,
 }
 
-/// A place in a file after which nothing could be used.
+/// A place in a file at which no record could be read.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Cut {
@@ -110,8 +117,14 @@ pub(crate) enum OpenError {
     #[error("another process uses the directory")]
     InUse,
     /// The directory has unrelated files. Use a directory that is empty or does not exist.
-    #[error("the directory has files in it and is not a store")]
-    Foreign,
+    #[error("the directory has files in it and is not a store: it has {file:?}")]
+    Foreign { file: String },
+    /// Stored data cannot be read, and no peer has it.
+    #[error(
+        "{file} is damaged or missing, and no running node has its data: start the other nodes first, or restore a \
+        backup. To go on without that data, set EXOSPHERE_ACCEPT_LOSS={file}, or call `Builder::accept_loss`"
+    )]
+    Damaged { file: String },
     /// The store belongs to another cluster. Use another directory.
     #[error("the directory is the store of the cluster {cluster:?}")]
     OtherCluster { cluster: String },
@@ -122,6 +135,11 @@ pub(crate) enum OpenError {
     Io(#[from] io::Error),
 }
 
+/// Returns a function that adds the name of a file to an error of the system.
+fn naming(file: &str) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{file}: {error}"))
+}
+
 /// The state of a node's store.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
@@ -129,8 +147,8 @@ pub enum StoreState {
     /// The store is writing all changes to the disk.
     Working,
     /// The disk has failed, hangs or is full, or the process has too many files open. Everything that was reported
-    /// as stored is on the disk, as far as that can be read. Nothing more is reported as stored. The node
-    /// continues in memory. It tries the disk again, at first after 1 s and later every 30 s. The store is
+    /// as stored is on the disk, as far as that can be read. The node accepts no work, and sends
+    /// its clients elsewhere. It tries the disk again, at first after 1 s and later every 30 s. The store is
     /// [`Working`](Self::Working) again once all that the node knows is on the disk.
     Failed {
         /// The error message of the system.

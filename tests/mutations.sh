@@ -143,7 +143,7 @@ mutate 'what is taken back is given all the same' log/topic_log.rs \
 mutate 'what is given is acknowledged before it is confirmed' readers/attachment.rs \
   's/self\.marked\.is_none\(\) && !self\.unmarked && //'
 mutate 'what is passed over is never acknowledged' readers/attachment.rs \
-  's/self\.skipped \|= reader/let _ = reader/' \
+  's/self\.skipped \|= outcome/let _ = outcome/' \
   a_message_for_others_does_not_wait_for_the_session
 mutate 'a reader passes what lies behind a leave for good' readers/attachment/reader.rs \
   's/self\.log\.leave_out\(&next\);/let _ = self.log.take(&next, &topic.name);/' \
@@ -215,8 +215,8 @@ mutate 'a receipt is not told that its message is gone' core.rs \
   a_node_reports_the_fate_of_a_message
 mutate 'a receipt looks at its first session only' pushing/watches.rs \
   's/\(Some\(session\), Some\(settling\)\) =>/(Some(session), Some(settling)) if before == FIRST_SESSION =>/'
-mutate 'a push is acknowledged before it is stored elsewhere' pushing/pushes.rs \
-  's/peers\.stored_on\(reachable\)/Seq::new(u64::MAX).max($&)/'
+mutate 'a push is acknowledged before it is stored elsewhere' safety.rs \
+  's/peers\.stored_on\(copies\)/Seq::new(u64::MAX).max($&)/'
 mutate 'a peer that has caught up is still taken for a newcomer' replication/newcomer.rs \
   's/if !have\.includes\(&self\.round_end\)/$& || true/'
 mutate 'the dead count as having stored a push' replication/peers.rs \

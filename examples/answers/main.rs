@@ -109,7 +109,6 @@ async fn stop(
 #[tokio::main]
 async fn main() -> Result<(), exosphere::Error> {
     let node = Node::builder("answers").from_env().start().await?;
-    node.drain_on_signal();
     let file = |kind, text| get(async move || ([(header::CONTENT_TYPE, kind)], text));
     let app = Router::new()
         .route("/", get(Html(include_str!("index.html"))))

@@ -76,7 +76,6 @@ async fn main() -> Result<()> {
         .from_env()
         .start()
         .await?;
-    node.drain_on_signal();
 
     let routes = page.merge(tokens.routes()).fallback_service(node.service());
     let server = node.listen(arguments.http).context("name a free address with --http")?;

@@ -84,7 +84,6 @@ async fn run(arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let tokens = Tokens::new(tokens);
     let app = App::with_state(tokens.clone()).sign_in(sign_in::sign_in).merge(store.app());
     let node = start(&arguments.cluster, nodes, addr, app).await?;
-    node.drain_on_signal();
     println!("listening http://{addr}");
     Ok(node.listen(listener)?.app(pages::pages(node.clone(), store, tokens)).await?)
 }

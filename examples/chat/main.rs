@@ -46,7 +46,7 @@ use axum::{
     routing::get,
 };
 use clap::Parser;
-use exosphere::{Close, Durability, Grant, History, Message, Node, Rooms, Session};
+use exosphere::{Close, Grant, History, Message, Node, Rooms, Session};
 #[cfg(feature = "control")]
 use exosphere::{Control, Role};
 use licensed::{Licensed, ONE_TOO_MANY, is_one_too_many};
@@ -218,7 +218,7 @@ async fn start(
             .history(path, History::default());
     }
     if let Some(path) = arguments.store {
-        builder = builder.store(path).durability(Durability::Disk);
+        builder = builder.store(path);
     }
     if !http.ip().is_unspecified() {
         builder = builder.public_url(format!("http://{http}"));

@@ -136,7 +136,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .channel("/memberships/{user}", memberships);
 
     let node = Node::builder("chat").mount(app).from_env().start().await?;
-    node.drain_on_signal();
     node.serve("127.0.0.1:8080").await?;
     Ok(())
 }

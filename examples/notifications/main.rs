@@ -120,7 +120,6 @@ async fn main() -> Result<(), exosphere::Error> {
     log.with_ansi(io::stderr().is_terminal()).init();
 
     let node = Node::builder("notifications").mount(app()).from_env().start().await?;
-    node.drain_on_signal();
     let file = |kind, text| get(async move || ([(header::CONTENT_TYPE, kind)], text));
     let routes = Router::new()
         .route("/", get(Html(include_str!("index.html"))))

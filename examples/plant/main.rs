@@ -15,7 +15,7 @@ mod server;
 use std::{env, error::Error, io};
 
 use axum::{Router, response::Html, routing::get};
-use exosphere::{Durability, Node};
+use exosphere::Node;
 use tracing_subscriber::filter::LevelFilter;
 
 /// The key that verifies licences. The example `license` makes yours.
@@ -43,12 +43,10 @@ async fn serve(addr: &str) -> Result<(), Box<dyn Error>> {
     let node = Node::builder("plant")
         .mount(server::app())
         .store(env::temp_dir().join(format!("plant-{}", addr.replace(':', "-"))))
-        .durability(Durability::Disk)
         .max_unlicensed_nodes(2, [VENDOR.parse()?])
         .from_env()
         .start()
         .await?;
-    node.drain_on_signal();
     let routes = Router::new().route("/", get(Html(PAGE))).fallback_service(node.service());
     let listener = node.listen(addr)?;
     println!("listening http://{}", listener.local_addr());

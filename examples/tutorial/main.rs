@@ -62,7 +62,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let port: u16 = env::args().nth(1).as_deref().unwrap_or("8080").parse()?;
 
     let node = Node::builder("tutorial").mount(app()).from_env().start().await?;
-    node.drain_on_signal();
     let routes = Router::new()
         .route("/", get(Html(include_str!("page.html"))))
         .fallback_service(node.service());

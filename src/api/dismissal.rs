@@ -10,7 +10,8 @@ use super::{
     users::User,
 };
 use crate::{
-    hub::{CurrentCall, Hub},
+    api::topic::PublishError,
+    hub::{CurrentCall, Hub, NotSafe},
     id::{Principal, TopicName},
     proto::{Close, Dismissal, Dismissed},
 };
@@ -132,8 +133,7 @@ impl User {
             return Ok(());
         }
         hub.recheck(user).map_err(|_| DismissError::ShuttingDown)?;
-        hub.until_peers_have_applied().await;
-        Ok(())
+        Ok(hub.secure_access().await?)
     }
 }
 
@@ -149,8 +149,7 @@ async fn dismiss(
     }
     let dismissal = Dismissal::new(Dismissed::Person { principal: person.clone(), topic }, close);
     hub.dismiss(dismissal).map_err(|_| DismissError::ShuttingDown)?;
-    hub.until_peers_have_applied().await;
-    Ok(())
+    Ok(hub.secure_access().await?)
 }
 
 /// Why a person's access was not taken away.
@@ -160,9 +159,18 @@ pub enum DismissError {
     /// The running handler takes `Tx`, and a rollback could not undo this. Trying again does not help.
     #[error("{CANNOT_JOIN}: take the right away in the database, and call `tx.recheck`")]
     InTransaction,
+    /// This node has stopped before the change was safe. It may take effect, or be lost: repeat it on another node.
+    #[error("{}", PublishError::NotSafe)]
+    NotSafe,
     /// This node is shutting down. Another node can do it.
     #[error("this node is shutting down: ask another node")]
     ShuttingDown,
 }
 
 debug_as_sentence!(DismissError);
+
+impl From<NotSafe> for DismissError {
+    fn from(NotSafe: NotSafe) -> Self {
+        Self::NotSafe
+    }
+}

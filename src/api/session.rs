@@ -515,6 +515,45 @@ impl ClusterHandle {
     pub fn topics(&self, pattern: &str) -> Result<Topics, InvalidPattern> {
         Ok(Topics::new(pattern.parse()?, Arc::clone(&self.directory.hub)))
     }
+
+    /// Runs `writes`, and then waits once until all that they have done is [safe](crate::Durability). Within them, `emit`,
+    /// `set` and `remove` return at once, as they do in a handler. Tasks that they spawn wait for themselves.
+    ///
+    /// A batch is no transaction: readers get each write at once, and an error undoes nothing.
+    ///
+    /// # Errors
+    ///
+    /// The error of `writes`, or else [`PublishError::NotSafe`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, its writes so far may take effect.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// async fn import(prices: exosphere::Topic) -> Result<(), exosphere::Error> {
+    ///     for article in 0..10_000 {
+    ///         prices.map::<u32>().set(article, &100).await?;
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// # async fn example(node: exosphere::Node) -> Result<(), exosphere::Error> {
+    /// node.cluster().batch(import(node.topic("/prices")?)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias = "bulk", alias = "flush", alias = "pipeline")]
+    pub async fn batch<T, E: From<PublishError>>(
+        &self,
+        writes: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let (written, safety) = self.directory.hub.run_batch(writes).await;
+        let value = written?;
+        safety.map_err(PublishError::from)?;
+        Ok(value)
+    }
 }
 
 impl fmt::Debug for ClusterHandle {

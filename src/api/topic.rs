@@ -13,11 +13,11 @@ use thiserror::Error;
 
 use crate::{
     api::streams::STREAMS,
-    hub::{CurrentCall, DryRun, Hub, Incident, Pattern, Refusal, traces::traced},
+    hub::{CurrentCall, DryRun, Hub, Incident, NotSafe, Pattern, Refusal, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
     proto::{
-        self, Accounting, HandlerRun, Recipients, Refused,
+        self, Accounting, HandlerRun, Level, Reach, Recipients, Refused,
         wire::{MAX_MESSAGE_BYTES, channels::USERS, maps},
     },
 };
@@ -53,8 +53,8 @@ impl Topic {
 
     /// Publishes a message to every session in the topic, on every node.
     ///
-    /// Returns as soon as this node has the message, which takes no network round trip. To wait for
-    /// more, see [`Receipt`].
+    /// Unlike `emit`, this returns as soon as this node has the message, which takes no network round trip. The
+    /// [`Receipt`] waits for more, and so does a [batch](crate::ClusterHandle::batch).
     ///
     /// Messages published on one node reach every session in the order in which they were
     /// published. Messages from different nodes may reach different sessions in different orders.
@@ -211,7 +211,7 @@ impl Topic {
     /// `name` is any text of 1 to 128 bytes. The message replaces any that is scheduled in this topic under
     /// the same name, on any node. [`cancel`](Self::cancel) cancels it, on any node.
     ///
-    /// Returns once another node has the message, if there is one. One of the live nodes publishes it when the
+    /// Returns once the message is [safe](crate::Durability). One of the live nodes publishes it when the
     /// delay is over, and up to two seconds later if a node dies just then. It is published once, within the
     /// limits of [`publish_once`](Self::publish_once). Filters run when it is scheduled, not when it is due.
     /// If the topic is closed when the message is due, it is not published.
@@ -299,7 +299,7 @@ impl Topic {
     }
 
     /// Filters a message, and schedules it under `name` to be published after `delay`, and then every `period` if that
-    /// is set. Waits until another node has it, if there is one. Does nothing in a dry run (a call of `ready` or
+    /// is set. Waits until that is safe. Does nothing in a dry run (a call of `ready` or
     /// `disconnect` for a client without a session).
     async fn publish_later(
         &self,
@@ -320,7 +320,10 @@ impl Topic {
         self.hub.refresh_wall_clock();
         let accepted =
             self.hub.with(|core, now| core.publish_later(key, &message, delay, period, now))?;
-        Ok(Receipt::new(accepted, Arc::clone(&self.hub)).stored_as_push(1).await)
+        self.hub.until_safe(Reach::Copies).await?;
+        let nodes = self.hub.read(|core| core.stored_on(accepted));
+        let level = Level::of(nodes, self.hub.read(|core| core.is_on_disk(accepted)));
+        Ok(Stored { nodes, short: nodes == 0, level })
     }
 
     /// Reads this node's state of the topic. Returns the default if the node does not have the topic.
@@ -413,6 +416,7 @@ impl Topic {
                 }
             })
         })?;
+        CurrentCall::note_emit(Reach::Copies);
         self.hub.warn_of_other_data(&self.name);
         Ok(Receipt::new(id, Arc::clone(&self.hub)))
     }
@@ -473,7 +477,7 @@ pub(crate) enum Identity {
     Unique,
 }
 
-/// Why a message was not published. Nobody will receive it.
+/// Why a message was not published. Nobody will receive it, except after [`NotSafe`](Self::NotSafe).
 #[derive(Clone, Eq, Error, PartialEq)]
 #[non_exhaustive]
 pub enum PublishError {
@@ -506,12 +510,18 @@ pub enum PublishError {
         "events whose names begin with `map:` come only from the channel's map: write to the map instead"
     )]
     MapEvent,
-    /// This node sees too few members of its cluster, or is catching up with it. Another node may take the message,
-    /// and so may this one later. A call whose handler returns this runs again on a node that is ready.
+    /// This node sees too few members of its cluster, is catching up with it, or cannot write to its store. Another node
+    /// may take the message, and so may this one later. A call whose handler returns this runs again on a node that is ready.
     #[error(
-        "this node is cut off from most of its cluster, or is catching up with it: use another node, or try again later"
+        "this node is cut off from most of its cluster, is catching up with it, or cannot write to its store: use another node, or try again later"
     )]
     NotReady,
+    /// This node has made the change, but has stopped or has waited in vain before it was [safe](crate::Durability). It may
+    /// take effect, or be lost. Repeat it on another node, or later.
+    #[error(
+        "this node could not store the change safely, so it may take effect or be lost: repeat it on another node, or later"
+    )]
+    NotSafe,
     /// The session that the message was for has ended. Trying again does not help.
     #[error("this client has no open session: it ended, or the message was posted without one")]
     SessionOver,
@@ -549,6 +559,12 @@ debug_as_sentence!(PublishError);
 impl From<(String, Refusal)> for PublishError {
     fn from((filter, refusal): (String, Refusal)) -> Self {
         Self::Filtered { filter, reason: refusal.reason().to_owned() }
+    }
+}
+
+impl From<NotSafe> for PublishError {
+    fn from(NotSafe: NotSafe) -> Self {
+        Self::NotSafe
     }
 }
 

@@ -12,10 +12,10 @@ use super::{
     config::{Direction, TOPIC, topic_of},
 };
 use crate::{
-    api::topic::{PublishError, Receipt, Topic},
+    api::topic::{PublishError, Topic},
     id::{MessageId, TopicName},
     message::Message,
-    proto::Topics,
+    proto::{Reach, Topics},
 };
 
 /// The prefix of the deduplication key of each message that came through a bridge.
@@ -77,15 +77,16 @@ impl RecentMessages {
     }
 }
 
-/// A broker's message that is now in its topic.
-struct Imported {
-    receipt: Receipt,
-    /// True if this node had published the message before.
-    is_repeated: bool,
+/// What has become of a broker's message that was not refused.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Import {
+    New,
+    /// This node has published it before, or it needs no topic.
+    Needless,
 }
 
 impl BridgeTask {
-    /// Publishes messages in their order, and waits until another node has them, too. From then on, the broker
+    /// Publishes messages in their order, and waits until they are safe. From then on, the broker
     /// need not keep them for this bridge. Removes the messages that are done.
     ///
     /// If the broker has lost messages just before one, a gap is published first. A message that fails for good is
@@ -95,25 +96,19 @@ impl BridgeTask {
     ///
     /// The first remaining message failed with a transient error. The caller should retry.
     pub(super) async fn store(&self, messages: &mut VecDeque<Incoming>) -> Result<(), Failure> {
-        let mut receipts = Vec::with_capacity(messages.len());
         let mut handled_count = 0;
-        let mut duplicate_count = 0;
+        let mut new_count = 0;
         let mut result = Ok(());
-        let mut gap = None;
         let mut has_gap_in_all_topics = false;
         for incoming in &*messages {
             if incoming.lost > 0 && !has_gap_in_all_topics {
-                gap = self.publish_gap(&incoming.id).or(gap);
+                self.publish_gap(&incoming.id);
                 // If a stream keeps only the last message of each subject, nearly every message follows a
                 // loss. So each topic gets one gap per batch, not hundreds.
                 has_gap_in_all_topics = matches!(&self.config.direction, Direction::Inbound(template) if template.contains(TOPIC));
             }
             match self.publish(incoming).await {
-                Ok(Some(Imported { receipt, is_repeated })) => {
-                    receipts.push(receipt);
-                    duplicate_count += usize::from(is_repeated);
-                }
-                Ok(None) => {}
+                Ok(import) => new_count += usize::from(import == Import::New),
                 Err(error) if is_transient(&error) => {
                     let from = incoming.topic.as_deref().unwrap_or_else(|| self.stream());
                     result =
@@ -124,30 +119,25 @@ impl BridgeTask {
             }
             handled_count += 1;
         }
-        for receipt in receipts.iter().chain(&gap) {
-            receipt.stored(1).await;
-        }
-        if self.hub.tasks().is_cancelled() {
-            return Err("the node is shutting down".into()); // The receipts were not waited for.
+        if self.hub.until_safe(Reach::Copies).await.is_err() {
+            return Err(PublishError::NotSafe.to_string().into());
         }
         messages.drain(..handled_count);
-        self.handle_forwarded(receipts.len() - duplicate_count);
+        self.handle_forwarded(new_count);
         result
     }
 
-    /// Publishes a gap to readers, because the broker's messages before `next` were lost. Returns the receipt
-    /// of the last gap.
+    /// Publishes a gap to readers, because the broker's messages before `next` were lost.
     ///
     /// If the target topic depends on the message, the affected topics are unknown. Then every topic that the
     /// bridge can publish to gets the gap.
     ///
-    /// Returns `None` if no topic got a gap, or if this node has recently published the gap before the same broker id
-    /// `next`.
-    pub(super) fn publish_gap(&self, next: &str) -> Option<Receipt> {
-        let Direction::Inbound(template) = &self.config.direction else { return None };
+    /// Does nothing if this node has recently published the gap before the same broker id `next`.
+    pub(super) fn publish_gap(&self, next: &str) {
+        let Direction::Inbound(template) = &self.config.direction else { return };
         let key = format!("{}:{next}", self.config.name);
         if self.recent.lock().get(&key).is_some() {
-            return None;
+            return;
         }
         let topics =
             self.hub.with(|core, _| possible_target_topics(template, core.replica().topics()));
@@ -160,22 +150,23 @@ impl BridgeTask {
                 }
             });
         }
-        let id = last?;
-        self.recent.lock().insert(&key, id);
-        Some(Receipt::new(id, Arc::clone(&self.hub)))
+        if let Some(id) = last {
+            self.recent.lock().insert(&key, id);
+        }
     }
 
-    /// Publishes a broker's message to its target topic, unless it was published before, and returns the receipt.
+    /// Publishes a broker's message to its target topic, unless it was published before.
     ///
-    /// Returns `None` for a message that this cluster sent to the broker from that same topic, because the topic
-    /// already has it. Also returns `None` if the bridge does not import into topics.
-    async fn publish(&self, incoming: &Incoming) -> Result<Option<Imported>, PublishError> {
-        let Direction::Inbound(template) = &self.config.direction else { return Ok(None) };
+    /// Skips a message that this cluster sent to the broker from that same topic, because the topic already has it.
+    async fn publish(&self, incoming: &Incoming) -> Result<Import, PublishError> {
+        let Direction::Inbound(template) = &self.config.direction else {
+            return Ok(Import::Needless);
+        };
         let Incoming { id, message, topic, origin, .. } = incoming;
         let target = topic_of(template, topic.as_deref())?;
         let is_ours = origin.as_ref().is_some_and(|origin| origin.cluster == self.cluster);
         if is_ours && topic.as_deref() == Some(target.as_str()) {
-            return Ok(None);
+            return Ok(Import::Needless);
         }
         // The broker may deliver another cluster's message twice under different broker ids, so the key uses
         // the message's original id.
@@ -183,15 +174,13 @@ impl BridgeTask {
             Some(Origin { id, .. }) => format!("{MARK}{id}"),
             None => format!("{MARK}{}:{id}", self.config.name),
         };
-        let earlier_id = self.recent.lock().get(&key);
-        if let Some(id) = earlier_id {
-            let receipt = Receipt::new(id, Arc::clone(&self.hub));
-            return Ok(Some(Imported { receipt, is_repeated: true }));
+        if self.recent.lock().get(&key).is_some() {
+            return Ok(Import::Needless);
         }
         let topic = Topic::new(target, Arc::clone(&self.hub));
         let receipt = topic.publish_once(&key, message.clone()).await?;
         self.recent.lock().insert(&key, receipt.id());
-        Ok(Some(Imported { receipt, is_repeated: false }))
+        Ok(Import::New)
     }
 }
 

@@ -42,8 +42,14 @@ impl Connection {
             }
         };
         match (&mut call.kind, outcome) {
-            (Kind::Stored(push), outcome) => self.finish_push(push, outcome),
-            (Kind::Direct(Some(slot)), Ok(Some(answer))) => slot.set(answer),
+            (Kind::Stored(push), outcome) => {
+                let channel =
+                    if let Target::Channel(topic, _) = &call.target { Some(topic) } else { None };
+                self.finish_push(push, channel.filter(|_| CurrentCall::was_silent()), outcome);
+            }
+            (Kind::Direct(Some(slot)), Ok(answer)) => {
+                slot.set(answer, CurrentCall::unmet_demand(self.hub()))
+            }
             (Kind::Ephemeral, Err(refusal)) => self.record_untaken(call, &refusal),
             #[cfg(feature = "socketio")]
             (Kind::Emitted(acknowledge), outcome) => {
@@ -65,13 +71,23 @@ impl Connection {
     ///
     /// A client may retry an event after its answer has been dropped, and must still learn that it has failed. So that is
     /// also recorded among the session's push keys, which last longer. `proto/replica/answers.rs` reads them.
-    fn finish_push(&self, push: &BegunPush, outcome: Result<Option<Message>, Refusal>) {
+    ///
+    /// `silent_in` is the call's channel, if its handler has emitted nothing.
+    fn finish_push(
+        &self,
+        push: &BegunPush,
+        silent_in: Option<&TopicName>,
+        outcome: Result<Option<Message>, Refusal>,
+    ) {
         let (id, key) = (self.id(), &push.key);
         let is_awaited = CurrentCall::waiting_session().is_some();
         if is_awaited {
             self.hub().counters().answered();
         }
         self.hub().with(|core, now| {
+            if let Some(channel) = silent_in {
+                core.end_silent_run(id, key, channel, now);
+            }
             match outcome {
                 Ok(answer) if is_awaited => {
                     core.conclude_push(id, key, CallOutcome::answer(answer), now);

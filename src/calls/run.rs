@@ -50,21 +50,13 @@ impl Connection {
             _running = hub.begin_run();
             self.ensure_ready_called().await?;
         }
-        let (push, awaits_disk, is_newly_held) = hub.with(|core, now| {
+        let (push, is_newly_held) = hub.with(|core, now| {
             let was_held = core.has_held_push(self.id());
             let push = core.begin_next(self.id(), queue, now);
-            let awaits_disk =
-                push.as_ref().is_some_and(|push| core.awaits_disk(self.id(), &push.key));
-            (push, awaits_disk, !was_held && core.has_held_push(self.id()))
+            (push, !was_held && core.has_held_push(self.id()))
         });
         if let Some(push) = push {
-            let unsaved = awaits_disk.then(|| push.key.clone());
-            let mut call = ClientCall::of_push(self, push.into());
-            if let Some(key) = unsaved {
-                call.note_wait();
-                Box::pin(hub.until(|| !hub.read(|core| core.awaits_disk(self.id(), &key)))).await;
-            }
-            return self.run(&mut call).await;
+            return self.run(&mut ClientCall::of_push(self, push.into())).await;
         }
         if is_newly_held {
             self.retain_http_request();

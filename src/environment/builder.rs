@@ -58,7 +58,6 @@ impl Builder {
     /// ```no_run
     /// # async fn example() -> Result<(), exosphere::Error> {
     /// let node = exosphere::Node::builder("chat").from_env().start().await?;
-    /// node.drain_on_signal();
     /// node.serve("127.0.0.1:8080").await?; // unless EXOSPHERE_HTTP is set
     /// # Ok(())
     /// # }
@@ -98,7 +97,13 @@ impl Builder {
             self.connect_policy.origins = origins;
         }
         if let Some(path) = variables.text("STORE") {
-            self.store = Some(path.into());
+            self.storage.path = Some(path.into());
+        }
+        if let Some(is_enough) = variables.flag("MEMORY_ONLY")? {
+            self.storage.is_memory_enough = is_enough;
+        }
+        if let Some(file) = variables.text("ACCEPT_LOSS") {
+            self.storage.accepted_loss = Some(file.to_owned());
         }
         self.shown.set("from_env", variables.names());
         self.starter = Some(Box::new(|builder| Box::pin(start(builder, variables))));

@@ -35,6 +35,8 @@ const NAMES: &[&str] = &[
     "OTHER_SECRET",
     "OTHER_SECRET_FILE",
     "STORE",
+    "MEMORY_ONLY",
+    "ACCEPT_LOSS",
     "LICENSE",
     "LICENSE_FILE",
     "STANDBY",

@@ -7,10 +7,10 @@ use std::{
     time::Instant,
 };
 
-use super::{AttachmentStep, Hub, LastLoan, LockedState, failing};
+use super::{AttachmentSlot, AttachmentStep, Hub, LastLoan, LockedState, failing};
 use crate::{
     id::{SessionId, TopicName},
-    proto::{AttachmentKey, Batch, Budget, Close, Core, Mark, Position},
+    proto::{AttachmentKey, Batch, Budget, Close, Core, Mark, Position, Safety},
 };
 
 /// An attachment's request for a mark (a point that its client confirms) after its next messages.
@@ -86,7 +86,8 @@ impl Hub {
                 return Poll::Ready(AttachmentStep::End(failing::close()));
             };
             live_topics.take_back(core, slot);
-            if let Some(close) = &slot.ended {
+            let is_held = slot.ended.is_some() && slot.is_end_held(core);
+            if let Some(close) = slot.ended.as_ref().filter(|_| !is_held) {
                 if let Some(last) = slot.final_messages.take().filter(|last| !last.is_empty()) {
                     *batch = *last;
                     batch.more = true;
@@ -95,7 +96,7 @@ impl Hub {
                 }
                 return Poll::Ready(AttachmentStep::End(close.clone()));
             }
-            if slot.awaits_last_answer {
+            if is_held || slot.awaits_last_answer {
                 slot.waker = Some(cx.waker().clone());
                 return Poll::Pending;
             }
@@ -136,7 +137,8 @@ impl Hub {
     /// Returns why this node ended an attachment, if it did and the client has nothing left to read.
     pub(crate) fn ended(&self, key: AttachmentKey) -> Option<Close> {
         self.locked(|state| {
-            state.slots.get(&key).filter(|slot| slot.final_messages.is_none())?.ended.clone()
+            let slot = state.slots.get_mut(&key).filter(|slot| slot.final_messages.is_none())?;
+            slot.ended.clone().filter(|_| !slot.is_end_held(&state.core))
         })
     }
 
@@ -146,8 +148,8 @@ impl Hub {
             let Some(slot) = state.slots.get_mut(&key) else {
                 return Poll::Ready(failing::close());
             };
-            if let Some(close) = &slot.ended {
-                return Poll::Ready(close.clone());
+            if let Some(close) = slot.ended.clone().filter(|_| !slot.is_end_held(&state.core)) {
+                return Poll::Ready(close);
             }
             slot.waker = Some(cx.waker().clone());
             Poll::Pending
@@ -190,6 +192,20 @@ impl Hub {
                 self.with(|core, _| core.note_withheld(session, withheld));
             }
         }
+    }
+}
+
+impl AttachmentSlot {
+    /// Returns whether the connection's last answers are still on their way to safety. Drops them if they will not be safe.
+    fn is_end_held(&mut self, core: &Core) -> bool {
+        let safety = self.last_demand.map(|demand| core.safety_of(demand));
+        if safety == Some(Safety::Failed)
+            && let Some(last) = &mut self.final_messages
+        {
+            last.acknowledged.clear();
+            last.entries.retain(|entry| !entry.is_answer());
+        }
+        safety == Some(Safety::Pending)
     }
 }
 

@@ -211,7 +211,10 @@ impl LockedState {
                 CoreEvent::ChannelEnded { session, topic, reason } => {
                     channel_news::send_channel_end(&mut self.core, session, &topic, &reason, now);
                 }
-                CoreEvent::LastWords { key, batch } => {
+                CoreEvent::LastWords { key, batch, demand } => {
+                    if let Some(demand) = demand {
+                        self.hold_end(key, demand);
+                    }
                     if let Some(slot) = self.slots.get_mut(&key) {
                         slot.set_final_messages(batch);
                     }
@@ -260,7 +263,7 @@ impl LockedState {
             let key = self.core.outputs().wakes[at];
             let Some(slot) = self.slots.get_mut(&key) else { continue };
             self.live_topics.take_back(&mut self.core, slot);
-            match &slot.writable {
+            match slot.writable.as_ref().filter(|_| slot.ended.is_none()) {
                 Some(writable) => work.fan_out_targets.push(Weak::clone(writable)),
                 None => work.wakers.extend(slot.waker.take()),
             }

@@ -10,11 +10,13 @@ use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use ring::digest;
 use tokio_util::sync::CancellationToken;
 
-use super::{CallTally, Hub, Incident, asked_questions::AskedQuestions, joined::Joined};
+use super::{CallTally, Hub, Incident, NotSafe, asked_questions::AskedQuestions, joined::Joined};
 use crate::{
     id::{MessageId, Principal, PushKey, SessionId, TopicName},
     message::Message,
-    proto::{AttachmentKey, Core, Dismissal, HandlerRun, PushFacts, Recipients, Refused},
+    proto::{
+        AttachmentKey, Core, Demand, Dismissal, HandlerRun, PushFacts, Reach, Recipients, Refused,
+    },
 };
 
 /// The length of a push id, in digest bytes. It is long enough to rule out collisions.
@@ -67,6 +69,8 @@ pub(crate) struct CurrentCall {
     asked: RefCell<AskedQuestions>,
     /// True while the client waits for an answer that only its session can carry.
     awaits_answer: Cell<bool>,
+    /// Which peers must have what the call has written, if it has written anything.
+    written: Cell<Option<Reach>>,
     /// What the handler of a channel has returned.
     answer: Cell<Option<Message>>,
     /// The dismissals that would have ended that session. They are carried out when this is dropped.
@@ -83,6 +87,7 @@ struct TransactionFacts {
     until: Option<u64>,
     local_id: OnceCell<String>,
     is_open: Cell<bool>,
+    was_open: Cell<bool>,
     joined: RefCell<Joined>,
 }
 
@@ -115,6 +120,7 @@ impl CurrentCall {
             transaction: TransactionFacts::default(),
             run: run.into(),
             awaits_answer: awaits_answer.into(),
+            written: Cell::default(),
             answer: Cell::default(),
             handler: RefCell::default(),
             tally: RefCell::default(),
@@ -143,6 +149,30 @@ impl CurrentCall {
     /// Takes what the handler of a channel has returned for the current call.
     pub(crate) fn take_answer() -> Option<Message> {
         CALL.with(|call| call.answer.take())
+    }
+
+    /// Notes that the current call has written something, for which its answer must wait. Returns false outside a call.
+    pub(crate) fn try_note_write(reach: Reach) -> bool {
+        CALL.try_with(|call| call.written.set(call.written.get().max(Some(reach)))).is_ok()
+    }
+
+    /// Notes that the current call has emitted an event or has written to a map, or has repeated either.
+    pub(crate) fn note_emit(reach: Reach) {
+        Self::with_run(|run| run.has_emitted = true);
+        Self::try_note_write(reach);
+    }
+
+    /// Returns what an answer that is given now must wait for. Outside a call, anything may have been written for it.
+    pub(crate) fn unmet_demand(hub: &Hub) -> Option<Demand> {
+        hub.unmet_demand(CALL.try_with(|call| call.written.get()).unwrap_or(Some(Reach::Copies))?)
+    }
+
+    /// Returns whether a handler of an `App` has run for the current call, without a transaction, and has emitted nothing.
+    pub(crate) fn was_silent() -> bool {
+        CALL.with(|call| {
+            let has_run = call.handler.borrow().as_ref().is_some_and(|(_, name)| name.is_some());
+            has_run && !call.transaction.was_open.get() && !call.run.borrow().has_emitted
+        })
     }
 
     /// Records which handler runs the current call, for warnings.
@@ -204,6 +234,18 @@ impl CurrentCall {
 impl CurrentCall {
     pub(crate) fn set_answer(answer: Option<Message>) {
         let _ = CALL.try_with(|call| call.answer.set(answer));
+    }
+
+    /// Writes to a map, unless that repeats an earlier run of the current call: see [`Core::write_map_in_run`].
+    pub(crate) fn write_map(
+        core: &mut Core,
+        topic: &TopicName,
+        key: &str,
+        value: Option<&str>,
+        now: Instant,
+    ) -> Result<Option<MessageId>, crate::proto::MapRefused> {
+        Self::with_run(|run| core.write_map_in_run(run, topic, key, value, now))
+            .unwrap_or_else(|| core.write_map(topic, key, value, now).map(Some))
     }
 
     pub(crate) fn set_keyed_id(id: String) {
@@ -268,6 +310,7 @@ impl CurrentCall {
         let set_open =
             |is_open| CALL.try_with(|call| call.transaction.is_open.set(is_open)).unwrap_or(());
         Self::with_joined(|joined| *joined = Joined::default());
+        let _ = CALL.try_with(|call| call.transaction.was_open.set(true));
         set_open(true);
         let _closing = scopeguard::guard((), |()| set_open(false));
         handler.await
@@ -342,20 +385,24 @@ pub(crate) fn current_push() -> Option<(PushKey, PushScope)> {
 /// Holds the answer to a call that is not a push, and so has no key by which an answer could find its client.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AnswerSlot {
-    answer: Arc<OnceLock<Message>>,
+    answer: Arc<OnceLock<(Option<Message>, Option<Demand>)>>,
     /// Is cancelled once nobody waits for the answer.
     pub(crate) unwanted: CancellationToken,
 }
 
 impl AnswerSlot {
-    /// Sets the answer, unless there is one.
-    pub(crate) fn set(&self, answer: Message) {
-        self.answer.get_or_init(|| answer);
+    /// Sets the answer, and what must be safe before it may leave.
+    pub(crate) fn set(&self, answer: Option<Message>, demand: Option<Demand>) {
+        self.answer.get_or_init(|| (answer, demand));
     }
 
-    /// Returns the answer as JSON. It is `null` if the handler has set none.
-    pub(crate) fn get(&self) -> Message {
-        self.answer.get().cloned().unwrap_or_else(|| Message::text("null"))
+    /// Returns the answer as JSON, once it is safe. It is `null` if the handler has set none.
+    pub(crate) async fn get(&self, hub: &Hub) -> Result<Message, NotSafe> {
+        let (answer, demand) = self.answer.get().cloned().unwrap_or_default();
+        if let Some(demand) = demand {
+            hub.until_met(demand).await?;
+        }
+        Ok(answer.unwrap_or_else(|| Message::text("null")))
     }
 }
 

@@ -9,11 +9,11 @@ use tokio::time::{sleep, timeout};
 use tracing::Span;
 
 use super::{
-    AttachmentSlot, CurrentCall, DryRun, Hub, Incident, LockedState, connection::Transport,
+    AttachmentSlot, CurrentCall, DryRun, Hub, Incident, LockedState, NotSafe, connection::Transport,
 };
 use crate::{
     id::{MessageId, Principal, PushKey, Seq},
-    proto::{AttachmentKey, Batch, Close, Core, Level, Refused, StoredPush},
+    proto::{AttachmentKey, Batch, Close, Core, Level, Reach, Refused, StoredPush},
 };
 
 /// How long a removal, a sign-out or a recheck waits for peers.
@@ -49,9 +49,15 @@ impl Hub {
         Ok(())
     }
 
+    /// Waits until a change of access is in force on all nodes, and is safe.
+    pub(crate) async fn secure_access(&self) -> Result<(), NotSafe> {
+        self.until_peers_have_applied().await;
+        self.secure(Reach::Copies).await
+    }
+
     /// Waits until all live peers have applied this node's operations so far. Gives up with a warning after
     /// [`APPLIED_TIMEOUT`].
-    pub(crate) async fn until_peers_have_applied(&self) {
+    async fn until_peers_have_applied(&self) {
         let next = self.read(|core| core.replica().applied().get(self.id));
         let Some(last) = next.get().checked_sub(1).filter(|_| !DryRun::is_running()) else {
             return;
@@ -77,7 +83,8 @@ impl Hub {
     /// Closes a connection that has stayed open for an answer. If the call was stored as `push`, sends that answer
     /// first. Never panics, because it is called from `drop`.
     pub(super) fn close_after_answer(&self, key: AttachmentKey, push: Option<&PushKey>) {
-        let waker = self.try_locked(|state| {
+        let waker = self.try_change(|state, _| {
+            state.hold_end(key, state.core.demand(Reach::AllPeers));
             let slot = state.slots.get_mut(&key).filter(|slot| slot.ended.is_none())?;
             if let Some(push) = push {
                 let answer = last_answer(&state.core, slot, push);

@@ -3,7 +3,7 @@
 //! Group commit: the thread takes all queued records, stores them with one sync, reports them as stored, and
 //! repeats. The more callers wait, the more share a sync. No other thread ever blocks on the disk.
 //!
-//! If the disk fails, the node continues in memory. After a pause the thread begins new files with
+//! If the disk fails, the node accepts no work. After a pause the thread begins new files with
 //! a checkpoint. Once that is stored, the store works again. A disk that hangs counts as failed
 //! until its write returns.
 //!
@@ -42,6 +42,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 const STALLED_FROM_CHECKS: u32 = 10;
 
 const STALLED: &str = "a write has not returned for 5 s";
+
+const MEANWHILE: &str = "can store nothing safely until it works again";
 
 const ADVICE: &str = "Check the disk, and the limit of open files (ulimit -n, LimitNOFILE=)";
 
@@ -168,7 +170,7 @@ impl StoreWriter {
     }
 }
 
-/// Reports a write that does not return, so that nothing waits for it and operators see it.
+/// Reports a write that does not return, so that the node stops and operators see it.
 ///
 /// `write_steps` rises before and after each write, so it is odd during one. The disk counts as stalled once
 /// `STALLED_FROM_CHECKS` checks in a row find the same odd value.
@@ -191,9 +193,7 @@ async fn watch_for_stalls(hub: Weak<Hub>, status: Arc<StoreStatus>) {
         }
         hub.with(|core, now| core.set_disk_stalled(is_stalled, now));
         if is_stalled {
-            warn!(
-                "the store has failed: {STALLED}; check the disk. Nothing waits for it meanwhile"
-            );
+            warn!("the store has failed: {STALLED}; check the disk. This node {MEANWHILE}");
         } else {
             info!("the store's write has returned");
         }
@@ -248,7 +248,7 @@ fn fail(hub: &Weak<Hub>, status: &StoreStatus, error: &io::Error, pause: Duratio
         }
         _ => warn!(
             %error,
-            "the store has failed: everything is kept only in memory until the disk works again. {}",
+            "the store has failed, and this node {MEANWHILE}. {}",
             status.advice()
         ),
     }
@@ -300,7 +300,7 @@ fn write_all(
         status.write_steps.fetch_add(1, Ordering::AcqRel);
         let is_busy = written? == BatchOutcome::Wrote;
         if !is_busy && is_closing {
-            return Ok(());
+            return store.finish();
         }
         drop(hub); // A sleeping thread must not keep the hub alive.
         if !is_busy {
@@ -328,11 +328,11 @@ fn write_batch(
 ) -> io::Result<BatchOutcome> {
     let work = hub.with(|core, _| core.poll_work());
     let is_busy = work.is_some() || *is_checkpointing;
-    if let Some(Work { records, checkpoint, up_to, .. }) = work {
+    if let Some(Work { records, checkpoint, has_gap, up_to }) = work {
         store.append(records)?;
         hub.with(|core, now| core.handle_stored(up_to, now));
         if let Some(parts) = checkpoint {
-            store.begin_checkpoint(parts)?;
+            store.begin_checkpoint(parts, has_gap)?;
             *is_checkpointing = true;
         }
     }
@@ -378,7 +378,7 @@ mod tests {
         base::Tasks,
         id::{MessageId, NodeId, TopicName},
         proto::{
-            CoreLimits, Recipients, Verdict,
+            CoreLimits, Durability, Recipients, Verdict,
             wire::{Frame, SnapshotPart},
         },
         store::{
@@ -389,9 +389,12 @@ mod tests {
     };
 
     fn hub(files: &FaultyFiles) -> Arc<Hub> {
-        let hub = Hub::new(NodeId::from_bits(1), CoreLimits::default(), Tasks::default());
+        // With this durability, the node writes on while its disk has failed.
+        let limits = CoreLimits { durability: Durability::Local, ..CoreLimits::default() };
+        let hub = Hub::new(NodeId::from_bits(1), limits, Tasks::default());
         let hub = Arc::new(hub);
-        let store = DiskStore::new(files.clone(), hub.id()).unwrap();
+        let store = DiskStore::new(files.clone(), hub.id(), Vec::new()).unwrap();
+        hub.with(|core, _| core.handle_disk());
         let store_writer = StoreWriter::start(&hub, store, Recovered::default(), Span::none());
         hub.set_store_writer(store_writer.unwrap());
         hub

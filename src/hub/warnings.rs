@@ -54,6 +54,7 @@ impl CountKey {
         let is_separate = matches!(
             incident,
             Incident::CertificateExpiry
+                | Incident::Damage
                 | Incident::Database
                 | Incident::LicenseFile
                 | Incident::SecondRun
@@ -218,6 +219,8 @@ incidents! {
     Token, "token": "refused an unknown token: give all nodes a new token before its callers use it";
     TokenFile, "token_file": "cannot use a token file, so its old tokens stay in force: correct the file";
     LicenseFile, "license_file": "cannot use the licence file, so the known licences stay in force: correct the file";
+    Damage, "damage": "a file of the store is damaged, and is kept with the ending `.damaged`: check the disk, and then \
+        delete that file";
     Publish, "publish": "a backend must repeat its call: let it send batches, and look at the load of the nodes";
     PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
     TopicOverflow, "topic_overflow": "a full topic has dropped messages, so readers that lacked them get a gap: publish \

@@ -254,6 +254,23 @@ impl LicenseSettings {
     pub(crate) fn limits(&self) -> bool {
         !self.licenses.is_empty() || self.unlicensed.is_some()
     }
+
+    /// Returns the vendors whose licences count.
+    pub(crate) fn trusted_vendors(&self) -> Vec<PublicKey> {
+        let mut vendors = self.vendors.clone();
+        for vendor in self.licenses.iter().flat_map(|license| &*license.vendors) {
+            if !vendors.contains(vendor) {
+                vendors.push(*vendor);
+            }
+        }
+        vendors
+    }
+
+    /// Returns whether a node with these settings would drop a token that its store has kept, because that is invalid.
+    pub(crate) fn refuses_any(&self, saved: &SavedLicenses) -> bool {
+        let vendors = self.trusted_vendors();
+        self.limits() && saved.tokens.iter().any(|token| License::verify(token, &vendors).is_err())
+    }
 }
 
 #[cfg(test)]

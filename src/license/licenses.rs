@@ -79,12 +79,8 @@ impl Licenses {
     /// ones in its store. It also trusts the vendors of its own licences, and restores the operators' stored decisions
     /// to install or remove licences.
     pub(crate) fn new(settings: LicenseSettings, cluster: String, now: SystemTime) -> Self {
-        let LicenseSettings { licenses: own, mut vendors, unlicensed, stored, .. } = settings;
-        for vendor in own.iter().flat_map(|license| &*license.vendors) {
-            if !vendors.contains(vendor) {
-                vendors.push(*vendor);
-            }
-        }
+        let vendors = settings.trusted_vendors();
+        let LicenseSettings { licenses: own, unlicensed, stored, .. } = settings;
         let mut decisions = Decisions::default();
         decisions.merge(&stored.decisions);
         let stored = stored.tokens.iter().filter_map(|token| License::verify(token, &vendors).ok());

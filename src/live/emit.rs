@@ -16,26 +16,27 @@ use crate::{
     hub::{CurrentCall, ShowError, show},
     id::{InvalidPushKey, PushKey, SessionId},
     message::{JsonError, event::Event},
-    proto::{Core, Recipients, ShownBy},
+    proto::{Core, Reach, Recipients, ShownBy},
 };
 
 impl Topic {
-    /// Sends an event to all subscribers of this topic, on every node. Returns as soon as this node has it.
+    /// Sends an event to all subscribers of this topic, on every node. Returns once it is [safe](crate::Durability).
     ///
-    /// In a handler that takes `Tx`, the event is sent only if its transaction commits.
+    /// In a handler, this returns at once, and the handler's answer waits instead. If the handler takes `Tx`, the event is
+    /// sent only if its transaction commits. Elsewhere, emit many events in a [batch](ClusterHandle::batch).
     ///
-    /// To wait until other nodes or all subscribers have it, [publish](Self::publish) its [message](Event::message).
+    /// To wait until all subscribers have it, [publish](Self::publish) its [message](Event::message).
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was sent.
+    /// [`PublishError`]: nothing was sent, or it is not safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was sent.
+    /// If the future is dropped, the event may be sent all the same.
     pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
         self.hub.until_first_write().await;
-        self.emit_to(Recipients::Everyone, event, data)
+        self.secure(self.send(Recipients::Everyone, event, data)?).await
     }
 
     /// Sends an event, unless this topic has had one with the same name and key. The key says which event it is, as the
@@ -46,11 +47,11 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was sent.
+    /// [`PublishError`]: nothing was sent, or it is not safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was sent.
+    /// If the future is dropped, the event may be sent all the same.
     pub async fn emit_once<T: Serialize>(
         &self,
         key: impl fmt::Display,
@@ -58,7 +59,8 @@ impl Topic {
         data: T,
     ) -> Result<(), PublishError> {
         self.hub.until_first_write().await;
-        self.emit_once_to(None, &key.to_string(), event, data)
+        let sent = self.send_once(None, &key.to_string(), event, data)?;
+        self.secure(sent).await
     }
 
     /// Publishes a committed change of this topic's [shared state](super::Channel::load), from a route or a job. A
@@ -66,51 +68,67 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was published. Pages then get the change with the node's next check of the version.
+    /// [`PublishError`]: pages may get the change only with the node's next check of the version.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was published.
+    /// If the future is dropped, the change may be published all the same.
     pub async fn change<T: Serialize>(
         &self,
         version: u64,
         event: Event<T>,
         data: T,
     ) -> Result<(), PublishError> {
-        self.publish(event.change(version, data)?).await.map(drop)
+        self.publish(event.change(version, data)?).await?;
+        self.secure(Sent::Stored).await
     }
 
     /// Sends an event with a key to one session, or else to all.
-    fn emit_once_to<T: Serialize>(
+    fn send_once<T: Serialize>(
         &self,
         session: Option<SessionId>,
         key: &str,
         event: Event<T>,
         data: T,
-    ) -> Result<(), PublishError> {
+    ) -> Result<Sent, PublishError> {
         let to = session.map_or(Recipients::Everyone, |session| Recipients::only([session]));
         if event.is_ephemeral() {
-            return self.emit_to(to, event, data);
+            return self.send(to, event, data);
         }
         let key = event_key(session, event.name(), key)?;
-        self.publish_as(Identity::Key(key), to, event.message(data)?).map(drop)
+        self.publish_as(Identity::Key(key), to, event.message(data)?).map(|_| Sent::Stored)
     }
 
     /// Sends an event to these recipients. Stores it in the topic's log, unless the event is ephemeral.
-    fn emit_to<T: Serialize>(
+    fn send<T: Serialize>(
         &self,
         to: Recipients,
         event: Event<T>,
         data: T,
-    ) -> Result<(), PublishError> {
+    ) -> Result<Sent, PublishError> {
         let message = event.message(data)?;
         if event.is_ephemeral() {
             let sender = None;
-            self.send_fleeting(sender, to, message)
+            self.send_fleeting(sender, to, message).map(|()| Sent::Ephemeral)
         } else {
-            self.publish_for(to, message).map(drop)
+            self.publish_for(to, message).map(|_| Sent::Stored)
         }
     }
+
+    /// Waits until an event is safe, unless it is ephemeral.
+    async fn secure(&self, sent: Sent) -> Result<(), PublishError> {
+        match sent {
+            Sent::Ephemeral => Ok(()),
+            Sent::Stored => Ok(self.hub.secure(Reach::Copies).await?),
+        }
+    }
+}
+
+/// How an event was sent.
+#[derive(Clone, Copy, Debug)]
+enum Sent {
+    Ephemeral,
+    Stored,
 }
 
 /// Returns the key under which an event is published. All versions must derive the same one. It is a digest, because the
@@ -130,11 +148,11 @@ impl User {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was sent.
+    /// [`PublishError`]: nothing was sent, or it is not safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was sent.
+    /// If the future is dropped, the event may be sent all the same.
     pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
         self.topic().emit(event, data).await
     }
@@ -143,11 +161,11 @@ impl User {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was sent.
+    /// [`PublishError`]: nothing was sent, or it is not safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was sent.
+    /// If the future is dropped, the event may be sent all the same.
     pub async fn emit_once<T: Serialize>(
         &self,
         key: impl fmt::Display,
@@ -196,31 +214,34 @@ impl Caller {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was sent.
+    /// [`PublishError`]: nothing was sent, or it is not safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was sent.
+    /// If the future is dropped, the event may be sent all the same.
     pub async fn emit<T: Serialize>(&self, event: Event<T>, data: T) -> Result<(), PublishError> {
-        self.session.topic().emit_to(Recipients::only([self.id()]), event, data)
+        let topic = self.session.topic();
+        topic.secure(topic.send(Recipients::only([self.id()]), event, data)?).await
     }
 
     /// Does the same as [`emit`](Self::emit), but once for each key: see [`Topic::emit_once`].
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was sent.
+    /// [`PublishError`]: nothing was sent, or it is not safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was sent.
+    /// If the future is dropped, the event may be sent all the same.
     pub async fn emit_once<T: Serialize>(
         &self,
         key: impl fmt::Display,
         event: Event<T>,
         data: T,
     ) -> Result<(), PublishError> {
-        self.session.topic().emit_once_to(Some(self.id()), &key.to_string(), event, data)
+        let topic = self.session.topic();
+        let sent = topic.send_once(Some(self.id()), &key.to_string(), event, data)?;
+        topic.secure(sent).await
     }
 
     /// Sends an event to all other subscribers of this channel. If the channel has
@@ -230,11 +251,11 @@ impl Caller {
     ///
     /// # Errors
     ///
-    /// [`PublishError`]: nothing was sent.
+    /// [`PublishError`]: nothing was sent, or it is not safe.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing was sent.
+    /// If the future is dropped, the event may be sent all the same.
     #[doc(alias = "broadcast")]
     pub async fn emit_to_others<T: Serialize>(
         &self,
@@ -244,7 +265,8 @@ impl Caller {
         if event.is_ephemeral() {
             self.session.broadcast_fleeting(event.message(data)?)
         } else {
-            self.session.topic().emit_to(Recipients::except([self.id()]), event, data)
+            let topic = self.session.topic();
+            topic.secure(topic.send(Recipients::except([self.id()]), event, data)?).await
         }
     }
 

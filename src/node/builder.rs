@@ -9,6 +9,7 @@ mod licensing;
 mod mount;
 mod settings;
 mod state;
+mod storage;
 mod swappable;
 
 use std::{
@@ -22,7 +23,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use scopeguard::ScopeGuard;
 use tokio_util::sync::CancellationToken;
-use tracing::{Instrument, Span, info, info_span, warn};
+use tracing::{Instrument, Span, info, info_span};
 
 pub use address::IntoAddress;
 pub(super) use settings::ShownSettings;
@@ -32,6 +33,7 @@ use super::{
     drain::watch_for_failure,
     licensing::{LicenseStore, read_license_file},
     members::MemberSettings,
+    signals,
     startup::{LoadedStore, begin, cancel_on_drop},
 };
 use crate::{
@@ -46,9 +48,8 @@ use crate::{
     calls::Routes,
     cluster::{Mesh, MeshConfig, NodeKey, Security},
     hub::{Application, Gate, Hub, Named, connection::Transport},
-    license::SavedLicenses,
     proto,
-    proto::{Durability, FlightLimits, PublicUrls, SlowConsumers},
+    proto::{FlightLimits, PublicUrls, SlowConsumers},
     server::{ConnectPolicy, ConnectionLimit, Server},
 };
 
@@ -73,7 +74,7 @@ pub struct Builder {
     core: proto::CoreLimits,
     filters: Vec<Named>,
     retention: Retention,
-    pub(crate) store: Option<PathBuf>,
+    pub(crate) storage: storage::Storage,
     pub(super) hooks: Hooks,
     /// The address for clients that the environment has set.
     pub(crate) http: Option<SocketAddr>,
@@ -107,7 +108,7 @@ impl Builder {
             core: proto::CoreLimits::default(),
             filters: Vec::new(),
             retention: Retention::default(),
-            store: None,
+            storage: storage::Storage::default(),
             hooks: Hooks::default(),
             http: None,
             starter: None,
@@ -304,39 +305,12 @@ impl Builder {
         self
     }
 
-    /// Sets how well a client's push must be stored before the node acknowledges it. Defaults to
-    /// [`Durability::Replicated(1)`](Durability::Replicated).
-    pub fn durability(mut self, durability: Durability) -> Self {
-        self.core.durability = durability;
-        self
-    }
-
-    /// Sets the directory in which this node stores its messages and sessions. A cluster that is killed as a whole,
-    /// and started again on its directories, then delivers what it had accepted. The node creates the directory if it
-    /// is missing. It belongs to one cluster, and only one node at a time can use it.
-    ///
-    /// A node takes over what it finds in the directory, even if another node stored it. It is a new node all the
-    /// same: the stored sessions are kept for as long as those of a node that has died. The store takes up to four
-    /// times as much disk space as the node's messages and sessions, and 256 MiB.
-    ///
-    /// The store reserves four file descriptors, and uses group commit. If more than 64 MiB of writes are queued, a
-    /// full snapshot replaces them. Calls that need the disk, such as `Receipt::durable`, then wait for that
-    /// snapshot.
-    ///
-    /// If the disk fails or is full, the node goes on in memory: see
-    /// [`Node::store_state`](crate::Node::store_state). Defaults to none: the node keeps everything in
-    /// memory only.
-    pub fn store(mut self, path: impl Into<PathBuf>) -> Self {
-        self.store = Some(path.into());
-        self
-    }
-
     /// Sets the network that carries the node's datagrams, instead of the system's.
     #[cfg(feature = "sim")]
     #[doc(hidden)]
     pub fn network(mut self, network: Arc<dyn crate::cluster::network::Network>) -> Self {
         self.mesh.network = Some(network);
-        self
+        self.memory_only()
     }
 
     /// Sets the versions of the protocol between nodes, so that the node behaves as one of another version
@@ -364,6 +338,7 @@ impl Builder {
     ///
     /// Dropping the future before it is ready stops what was started.
     pub async fn start(self) -> Result<Node, StartError> {
+        let _starting = signals::end_process_meanwhile();
         self.launch_boxed().await
     }
 
@@ -385,9 +360,7 @@ impl Builder {
         #[cfg(feature = "live")]
         self.install_apps()?;
         read_license_file(&mut self.mesh.licensing)?;
-        if self.core.durability == Durability::Disk && self.store.is_none() {
-            warn!("`Durability::Disk` needs a store: set `Builder::store` or EXOSPHERE_STORE");
-        }
+        self.check_storage()?;
         Ok(self.limits.check()?)
     }
 
@@ -412,18 +385,20 @@ impl Builder {
         let clients = Tasks::default(); // `logging` says why these have no guard.
         let stop = cancel_on_drop(tasks.clone()); // Ends the tasks if the start does not complete.
         let hub = Hub::new(key.id(), self.limits.to_core_limits(&self.core), tasks.clone());
-        let hub = Arc::new(hub.with_gate(self.gate));
+        let hub = Arc::new(hub.with_gate(self.gate).with_maps(self.storage.keeps_maps()));
         hub.filters().set(self.filters);
         #[cfg(feature = "sqlx-0_9")]
         hub.join_status()
             .set_database(self.database.as_ref().and_then(|database| database.identity()));
         swappable::prepare_core(&hub, self.retention, &self.mesh);
-        let store = open_store(self.store.clone(), &mut self.mesh, &hub, &span).await?;
+        let store = open_store(self.storage.path.clone(), &mut self.mesh, &hub, &span).await?;
         let is_one_machine = self.mesh.backplane.as_ref().is_some_and(|broker| broker.is_local());
         let license_file = self.mesh.licensing.file.take();
         let member_settings = MemberSettings::of(&self.mesh);
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
-        if let Some(store) = store {
+        start_sweeper(&hub, &span);
+        if let Some(mut store) = store {
+            store.make_up_for_damage(self.storage.accepted_loss.as_deref(), &hub).await?;
             store.begin(&hub, &mesh, &span)?;
         }
         let members = Members::new(mesh.roster());
@@ -438,7 +413,7 @@ impl Builder {
         let server =
             Server::new(hub.clone(), app, clients.clone(), policy, browser_cookies, span.clone());
         let inner = Inner {
-            license_store: LicenseStore::of(self.store, &mesh),
+            license_store: LicenseStore::of(self.storage.path, &mesh),
             connection_limit: ConnectionLimit::new(self.limits.connections, hub.warnings().clone()),
             hub,
             mesh,
@@ -459,6 +434,7 @@ impl Builder {
             ended: CancellationToken::new(),
             seat_denial: OnceLock::new(),
             lost_messages: OnceLock::new(),
+            has_taken_signal: false.into(),
             limits: Mutex::default(),
         };
         let node = Node { inner: Arc::new(inner) };
@@ -504,7 +480,7 @@ async fn open_store(
 ) -> Result<Option<LoadedStore>, StartError> {
     let Some(path) = path else { return Ok(None) };
     let store = LoadedStore::open(path, &mesh.cluster, hub, span).await?;
-    mesh.licensing.stored = SavedLicenses::read(&store.licenses);
+    mesh.licensing.stored = store.licenses(&mesh.licensing, hub)?;
     Ok(Some(store))
 }
 
@@ -521,13 +497,16 @@ async fn start_mesh(config: MeshConfig, key: NodeKey, hub: &Arc<Hub>) -> Result<
     Ok(mesh)
 }
 
-/// Starts the tasks that maintain the hub: its warnings, its probes and its sweeper.
+/// Starts the tasks that maintain the hub: its warnings and its probes.
 fn start_upkeep(hub: &Arc<Hub>, member_settings: MemberSettings, span: &tracing::Span) {
-    let tasks = hub.tasks();
-    tasks.spawn(span.clone(), super::warnings::watch(Arc::clone(hub), member_settings));
+    hub.tasks().spawn(span.clone(), super::warnings::watch(Arc::clone(hub), member_settings));
     hub.start_probes(span.clone());
+}
+
+/// Starts the task that runs the core's timers.
+fn start_sweeper(hub: &Arc<Hub>, span: &Span) {
     let swept = Arc::clone(hub);
-    tasks.spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });
+    hub.tasks().spawn_essential("sweeper", span.clone(), async move { swept.sweep().await });
 }
 
 fn log_started(node: &Node) {

@@ -14,7 +14,7 @@ use tracing::{Span, error, info, warn};
 
 use super::{Inner, Node, SHUTDOWN_STEP};
 use crate::{
-    base::{Failure, Tasks, clock, logging, system::process::StopSignals},
+    base::{Failure, Tasks, clock, logging},
     cluster::LONGEST_HAND_OVER,
     hub::{HANDLER_TIME_LIMIT, redirect_close},
     proto::{Core, Impediment, MemberState, Pace, Roster, wire::channels::Envelope},
@@ -93,35 +93,21 @@ impl Node {
     }
 
     /// Makes the node [drain](Self::drain) at the default pace when the process gets SIGTERM or Ctrl-C, and returns
-    /// at once. A second signal cuts the drain short, and [shuts the node down](Self::shutdown).
-    /// [`serve`](Self::serve) then returns `Ok`, unless [messages were lost](crate::ServeError::NotHandedOver).
+    /// at once. A second signal ends the process. On Windows, the signals are Ctrl-C and Ctrl-Break.
     ///
-    /// Windows has no SIGTERM. There, the signals are Ctrl-C and Ctrl-Break.
-    ///
-    /// These signals no longer end the process by themselves. With a server of your own, stop it once the node has
-    /// [`ended`](Self::ended).
-    ///
-    /// For another pace, use `node.drain(pace)` or `node.listen(addr)?.shutdown_on(signal).pace(pace)` instead.
+    /// The server of [`listen`](Self::listen) or [`serve`](Self::serve) does this by itself. Call it if you run a server
+    /// of your own, and stop that once the node has [`ended`](Self::ended).
     ///
     /// # Panics
     ///
-    /// Outside of a tokio runtime with I/O.
+    /// Outside of a tokio runtime.
     #[doc(alias = "sigterm", alias = "graceful")]
     pub fn drain_on_signal(&self) {
-        let mut signals = StopSignals::listen();
-        let node = self.clone();
+        let draining = self.drain_at_signal(Pace::default());
+        let ended = self.inner.ended.clone();
         // Spawned outside the node's task set: this task runs the shutdown, which waits for that set.
         Tasks::guarded().spawn(Span::current(), async move {
-            if node.inner.ended.run_until_cancelled(signals.next()).await.is_none() {
-                return;
-            }
-            tokio::select! {
-                () = node.drain(Pace::default()) => {}
-                () = signals.next() => {
-                    warn!("second signal: shutting down without finishing the drain");
-                    node.shutdown().await;
-                }
-            }
+            ended.run_until_cancelled(draining).await;
         });
     }
 

@@ -13,6 +13,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::Either;
 use http::{Request, Response};
 use thiserror::Error;
 use tower_service::Service;
@@ -36,7 +37,8 @@ impl Node {
     /// server that serves them once it is awaited. Clients that connect before that wait.
     ///
     /// The server serves [`service`](Self::service), unless you give it an [`app`](NodeServer::app). It
-    /// ends when the node does.
+    /// ends when the node does. SIGTERM or Ctrl-C [drains](Self::drain) the node, and a second signal ends the process,
+    /// unless the server has [`shutdown_on`](NodeServer::shutdown_on).
     ///
     /// If the address is a host name, the node looks it up and listens on the first of its addresses that
     /// is available.
@@ -60,11 +62,7 @@ impl Node {
     ///     .fallback_service(node.service());
     /// let server = node.listen("127.0.0.1:0")?;
     /// println!("listening on https://{}", server.local_addr());
-    /// server
-    ///     .app(app)
-    ///     .tls(TlsFiles::new("chain.pem", "key.pem"))
-    ///     .shutdown_on(tokio::signal::ctrl_c())
-    ///     .await?;
+    /// server.app(app).tls(TlsFiles::new("chain.pem", "key.pem")).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -84,9 +82,10 @@ impl Node {
     }
 
     /// Serves [`service`](Self::service), and nothing else, on `addr`, until the node has been shut down.
+    /// SIGTERM or Ctrl-C [drains](Self::drain) it, and a second signal ends the process.
     ///
     /// If `addr` is a host name, the node looks it up and listens on the first of its addresses that is
-    /// available. To serve more than this, over TLS, or until a signal, use [`listen`](Self::listen).
+    /// available. To serve more than this, over TLS, or with your own signal, use [`listen`](Self::listen).
     ///
     /// # Errors
     ///
@@ -217,7 +216,8 @@ impl NodeServer {
     }
 
     /// Shuts the node down gracefully once `signal` completes, whatever it returns: the node
-    /// [drains](Node::drain) while the server goes on, and then awaiting the server returns `Ok`.
+    /// [drains](Node::drain) while the server goes on, and then awaiting the server returns `Ok`. The server then leaves
+    /// SIGTERM and Ctrl-C to the application.
     #[doc(alias = "with_graceful_shutdown")]
     pub fn shutdown_on(mut self, signal: impl Future + Send + 'static) -> Self {
         self.signal = Some(Box::pin(async move {
@@ -226,8 +226,7 @@ impl NodeServer {
         self
     }
 
-    /// Sets the pace at which the node sends its clients to other nodes after the signal of
-    /// [`shutdown_on`](Self::shutdown_on).
+    /// Sets the pace at which the node sends its clients to other nodes after its signal.
     ///
     /// Defaults to [`Pace::default`], with which the drain takes at most 20 s, unless a handler runs longer.
     pub fn pace(mut self, pace: Pace) -> Self {
@@ -248,10 +247,20 @@ impl IntoFuture for NodeServer {
     type IntoFuture = Pin<Box<dyn Future<Output = Result<(), ServeError>> + Send>>;
 
     // Never inlined, so that the HTTP server is compiled here and not in each application.
-    /// Serves until the node has ended. If a shutdown signal was set, drains the node when that signal arrives.
+    /// Serves until the node has ended. Drains the node at the application's signal, or else at the process's.
     #[inline(never)]
     fn into_future(self) -> Self::IntoFuture {
         let Self { node, listener, local_addr, audience, service, tls, signal, pace } = self;
+        let leaving = match signal {
+            Some(signal) => {
+                let node = node.clone();
+                Either::Left(async move {
+                    signal.await;
+                    node.drain(pace).await;
+                })
+            }
+            None => Either::Right(node.drain_at_signal(pace)),
+        };
         Box::pin(async move {
             let tls = tls.map(|files| node.watch_tls(files)).transpose()?;
             if audience == CLIENTS {
@@ -267,17 +276,10 @@ impl IntoFuture for NodeServer {
                 connection_limit,
                 limits
             ));
-            if let Some(signal) = signal {
-                let leaving = async {
-                    signal.await;
-                    node.drain(pace).await;
-                };
-                tokio::select! {
-                    served = &mut serving => return served,
-                    () = leaving => {}
-                }
+            tokio::select! {
+                served = &mut serving => served,
+                () = leaving => serving.await,
             }
-            serving.await
         })
     }
 }

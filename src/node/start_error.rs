@@ -8,6 +8,7 @@ use super::{InvalidLimit, licensing::too_many};
 use crate::{
     api::directory::InvalidRoute,
     cluster::{MeshError, SecurityError},
+    hub::NO_STORE,
     license::NotInForce,
     proto::InvalidAnnouncement,
 };
@@ -166,6 +167,10 @@ pub enum StartError {
         /// The address.
         addr: SocketAddr,
     },
+    /// A channel has a map, and the node has neither a [store](crate::Builder::store) nor
+    /// [`memory_only`](crate::Builder::memory_only).
+    #[error("{NO_STORE}")]
+    NoStore,
     /// The nodes have certificates, but no secret to seal data that others can see. See
     /// [`Security::sealing`](crate::Security::sealing).
     #[error(

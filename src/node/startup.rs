@@ -15,14 +15,18 @@ use super::{Node, StartError, members::is_admitted};
 use crate::{
     base::{Tasks, clock, logging},
     cluster::Mesh,
-    hub::{Hub, StoreWriter, member_facts},
+    hub::{Hub, Incident, StoreWriter, member_facts},
     id::NodeId,
-    proto::Core,
+    license::{LicenseSettings, SavedLicenses},
+    proto::{Core, Impediment, Position, wire::Frame},
     store::{Directory, DiskStore, Loaded, OpenError, Recovered, licenses, recover, writers},
 };
 
 /// How long a starting node waits to catch up with its peers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a node whose store is damaged looks for a peer that has its data.
+const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A store that was opened, and whose content was loaded.
 pub(super) struct LoadedStore {
@@ -31,8 +35,9 @@ pub(super) struct LoadedStore {
     path: PathBuf,
     /// The nodes that have written its files, the latest first.
     writers: Vec<NodeId>,
-    /// The tokens of the licences that it has kept.
-    pub(super) licenses: String,
+    /// Covers the operations that follow lost ones in its journals.
+    beyond_loss: Position,
+    licenses: licenses::Contents,
 }
 
 impl LoadedStore {
@@ -50,16 +55,57 @@ impl LoadedStore {
         let opening = tokio::task::spawn_blocking(logging::guard_thread(move || {
             let _span = span.enter();
             let directory = Directory::open(&dir, &cluster)?;
-            let recovered = hub.with(|core, now| load(&directory, core, now))?;
+            let (recovered, beyond_loss) = hub.with(|core, now| load(&directory, core, now))?;
             let writers = writers(&directory)?;
-            let store = DiskStore::new(directory, hub.id())?;
+            let store = DiskStore::new(directory, hub.id(), recovered.damaged.clone())?;
             log_recovery(&recovered);
             let licenses = licenses::read(&dir)?;
-            Ok(Self { store, recovered, path: dir, writers, licenses })
+            Ok(Self { store, recovered, path: dir, writers, beyond_loss, licenses })
         }));
         let opened = opening.await.map_err(std::io::Error::other).map_err(OpenError::Io);
         let opened: Result<Self, OpenError> = opened.and_then(|opened| opened);
         opened.map_err(|source| StartError::Store { path, source: Box::new(source) })
+    }
+
+    /// Returns the licences that the store has kept. If their file is damaged, keeps a copy of it and warns.
+    pub(super) fn licenses(
+        &self,
+        settings: &LicenseSettings,
+        hub: &Hub,
+    ) -> Result<SavedLicenses, StartError> {
+        let saved = SavedLicenses::read(&self.licenses.text);
+        if self.licenses.has_wrong_checksum || settings.refuses_any(&saved) {
+            let kept =
+                licenses::keep_damaged(&self.path).map_err(|error| self.failure(error.into()))?;
+            let why = "a licence in it may be lost: install that again, unless a peer has it";
+            hub.warnings().note(Incident::Damage, kept.display(), why);
+        }
+        Ok(saved)
+    }
+
+    /// Makes sure that the node has what its store has lost, if anything. It takes that from a peer, unless an operator has
+    /// `accepted` the loss of that file.
+    pub(super) async fn make_up_for_damage(
+        &mut self,
+        accepted: Option<&str>,
+        hub: &Hub,
+    ) -> Result<(), StartError> {
+        let why = match &self.recovered.lost_in {
+            None => "the other files have all of its data",
+            Some(file) if accepted == Some(file) => {
+                hub.with(|core, now| core.accept_loss(now));
+                "its loss was accepted, and all readers get a gap"
+            }
+            Some(file) if !try_take_from_peer(&self.beyond_loss, hub).await => {
+                return Err(self.failure(OpenError::Damaged { file: file.clone() }));
+            }
+            Some(_) => "a peer had its data",
+        };
+        hub.set_impediment(Impediment::NoStore, false);
+        for file in &self.recovered.damaged {
+            hub.warnings().note(Incident::Damage, self.path.join(file).display(), why);
+        }
+        Ok(())
     }
 
     /// Makes this node the successor of the store's last writer, and starts writing every change to the store.
@@ -72,30 +118,65 @@ impl LoadedStore {
         hub.set_store_writer(store_writer.map_err(failed)?);
         Ok(())
     }
+
+    fn failure(&self, source: OpenError) -> StartError {
+        StartError::Store { path: self.path.clone(), source: Box::new(source) }
+    }
 }
 
-/// Replays the store's checkpoint and journals into the core.
-fn load(directory: &Directory, core: &mut Core, now: Instant) -> std::io::Result<Recovered> {
+/// Waits until this node has caught up with a peer, and so knows all that its store once had. Returns false if there is no
+/// such peer after `PEER_TIMEOUT`.
+async fn try_take_from_peer(stored: &Position, hub: &Hub) -> bool {
+    let is_caught_up = |core: &Core| !core.is_restoring() && core.is_caught_up();
+    let is_restored =
+        |core: &Core| core.has_older_peer() && is_caught_up(core) && core.replica().knows(stored);
+    while timeout(PEER_TIMEOUT, hub.until_reported(is_restored)).await.is_err() {
+        if hub.read(|core| !core.has_older_peer() || is_caught_up(core)) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Replays the store's checkpoint and journals into the core. Returns also the position after the operations that did not fit.
+fn load(
+    directory: &Directory,
+    core: &mut Core,
+    now: Instant,
+) -> std::io::Result<(Recovered, Position)> {
+    let mut unfit = Position::new();
     // The closure returns whether the core could use the item. It can always use a checkpoint.
     let recovered = recover(directory, |loaded| match loaded {
         Loaded::Checkpoint(parts) => {
             core.load_checkpoint(parts, now);
             true
         }
-        Loaded::Record(frame) => core.load(frame, now),
+        Loaded::Record(frame) => {
+            let id = if let Frame::Operation { id, .. } = frame { Some(id) } else { None };
+            let fits = core.load(frame, now);
+            if let Some(id) = id.filter(|_| !fits) {
+                unfit.pass(id);
+            }
+            fits
+        }
     })?;
+    core.handle_disk();
     core.finish_loading(clock::now()); // Loading takes its time.
-    Ok(recovered)
+    if recovered.lost_in.is_some() {
+        core.handle_damage();
+        core.set_impediment(Impediment::NoStore, true, clock::now());
+    }
+    Ok((recovered, unfit))
 }
 
-/// Logs how many records the store has loaded. Warns of damaged file ends that were ignored (`cuts`), and of records
+/// Logs how many records the store has loaded. Warns of ends that were ignored (`cuts`), and of records
 /// that were skipped because they depend on lost ones (`unfit`).
 fn log_recovery(recovered: &Recovered) {
-    let Recovered { records, unfit, cuts } = recovered;
+    let Recovered { records, unfit, cuts, .. } = recovered;
     info!(records, "loaded the store");
     // A full disk leaves empty files behind.
     for cut in cuts.iter().filter(|cut| cut.bytes > 0) {
-        warn!(%cut, "a store file is damaged or incomplete, and was read up to its last good record");
+        warn!(%cut, "a store file is damaged or incomplete");
     }
     if *unfit > 0 {
         warn!("skipped {unfit} store records that depend on lost ones; other nodes may have them");

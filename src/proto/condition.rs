@@ -20,8 +20,11 @@ use self::{
     table::{Act, Impediment, Impediments},
 };
 use super::{
-    CoreLimits, Durability, Replica, duties::Duties, membership::members::Members,
-    replication::peers::Peers, time::Calendar,
+    CoreLimits, Durability, Replica,
+    duties::Duties,
+    membership::members::Members,
+    replication::{disk::Disk, peers::Peers},
+    time::Calendar,
 };
 
 /// The ages of a link at which a peer that is ahead gets this node's clients. Most catch-ups are over earlier. The end
@@ -48,6 +51,7 @@ pub(crate) struct Condition {
 /// The parts of the core from which a node's condition follows.
 pub(in crate::proto) struct Surroundings<'a> {
     pub(in crate::proto) peers: &'a Peers,
+    pub(in crate::proto) disk: &'a Disk,
     pub(in crate::proto) replica: &'a Replica,
     pub(in crate::proto) members: &'a Members,
     pub(in crate::proto) duties: &'a Duties,
@@ -101,6 +105,9 @@ impl Condition {
         }
         if peers.iter().all(|(_, peer)| !peer.linked) {
             set.set(Impediment::Stopping, false);
+        }
+        if around.disk.has_failed() && limits.durability != Durability::Local {
+            set.set(Impediment::NoStore, true);
         }
         set.set(Impediment::Searching, search.is_going_on);
         set.set(Impediment::Starting, matches!(self.startup.stage(), Stage::Behind(_)));

@@ -44,6 +44,7 @@ mod renewals;
 mod reports;
 mod restoration;
 mod retirement;
+mod safety;
 mod schedules;
 mod session_end;
 mod subscribing;
@@ -73,6 +74,7 @@ use super::{
     replication::{
         dependencies::Dependencies, disk::Disk, peer::Lane, peers::Peers, uptime::PRECISION,
     },
+    safety::SafePoint,
     sessions::{audience::Audiences, orphans::Orphans},
     time::Calendar,
     tools::deadlines::Deadlines,
@@ -121,6 +123,7 @@ pub struct Core {
     /// The snapshot that is being restored, and the operations that are held back until the restore ends.
     restoring: Option<Restoration>,
     disk: Disk,
+    safe: SafePoint,
     attachments: Attachments,
     /// When the detached sessions of this node will be closed.
     deadlines: Deadlines<SessionId>,
@@ -160,7 +163,7 @@ impl Core {
         let mut replica = Replica::new(id, limits.log);
         replica.keys.limit = limits.keys;
         replica.maps.limits = limits.maps;
-        Self {
+        let mut core = Self {
             id,
             limits,
             replica,
@@ -168,6 +171,7 @@ impl Core {
             dependencies: Dependencies::default(),
             restoring: None,
             disk: Disk::default(),
+            safe: SafePoint::new(),
             attachments: Attachments::default(),
             deadlines: Deadlines::default(),
             waits: Waits::default(),
@@ -193,7 +197,9 @@ impl Core {
             queues: Queues::default(),
             is_handling_changes: false,
             scheduling: push_scheduler::Scheduling::default(),
-        }
+        };
+        core.refresh_safe_point();
+        core
     }
 
     /// Publishes a message. Every session in the topic that the message is addressed to will receive it.
@@ -252,11 +258,7 @@ impl Core {
         // yet.
         let is_known = |id: &MessageId| self.replica.known().covers(*id);
         if let Some(id) = earlier_message_id.filter(|id| self.restoring.is_none() || is_known(id)) {
-            // Every node must apply the handler's next operations, and `Handled`, after this message.
-            if !self.replica.is_retired(id.origin) {
-                self.dependencies.repeat_next(id.origin);
-                self.follow_journal(id.origin, id.seq.next(), now);
-            }
+            self.follow_repeated(id, now);
             return Ok(id);
         }
         let message = self.next_time_in(topic, now).stamp(message);
@@ -428,6 +430,15 @@ impl Core {
         self.replica.topics().accounting()
     }
 
+    /// Orders this node's next operations after one that it does not repeat. Every node must apply a handler's next
+    /// operations, and `Handled`, after it.
+    fn follow_repeated(&mut self, id: MessageId, now: Instant) {
+        if !self.replica.is_retired(id.origin) {
+            self.dependencies.repeat_next(id.origin);
+            self.follow_journal(id.origin, id.seq.next(), now);
+        }
+    }
+
     /// Returns the time for a new message, which follows that of the topic's last message.
     fn next_time_in(&self, topic: &TopicName, now: Instant) -> Time {
         let today = self.calendar.at(now).unwrap_or_default();
@@ -518,7 +529,7 @@ impl Core {
             Change::Missing { topic, before } => {
                 self.subscriptions.handle_missing(&topic, &before);
             }
-            Change::Outcome(session) => self.handle_outcome(session),
+            Change::Outcome { session, by } => self.handle_outcome(session, by, now),
             Change::Pushed { session, key } => self.handle_push_accepted(session, &key, now),
             Change::RunEnded(session) => self.advance_wait(session, now),
             Change::Rechecked(recheck) => self.handle_recheck(recheck, now),

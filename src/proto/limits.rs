@@ -175,8 +175,8 @@ pub enum Refused {
     /// The node is shutting down. Another node may accept the operation.
     #[error("the node is shutting down")]
     Leaving,
-    /// The node has stopped, because it sees too few members. Another node may accept the operation.
-    #[error("the node sees too few members of its cluster")]
+    /// The node has stopped, because it sees too few members or its store has failed. Another node may accept the operation.
+    #[error("the node sees too few members of its cluster, or cannot write to its store")]
     Stopped,
     /// The topic limit is reached, every topic is in use, and this one would be new. Try again later.
     #[error("the topic limit is reached, so no new topic can be opened")]

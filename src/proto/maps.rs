@@ -194,11 +194,20 @@ impl Maps {
         node: NodeId,
         now: Instant,
     ) -> Time {
-        let kept = self.record(name).map(|record| (WriteNumber(record.number), record.since));
-        let forgotten = self.forgotten.of(name.topic());
-        let (latest, at) =
-            kept.filter(|(number, _)| *number > forgotten).unwrap_or((forgotten, now));
-        latest.time(node).next(now.saturating_duration_since(at), today, node)
+        let (latest, since) = self.latest_write(name);
+        latest.time(node).next(now.saturating_duration_since(since.unwrap_or(now)), today, node)
+    }
+
+    /// Returns the earliest time from `then` on that is later than that of each known write of the key.
+    #[cfg(feature = "node")]
+    pub(super) fn earliest_time(&self, name: &EntryName, then: Duration, node: NodeId) -> Time {
+        self.latest_write(name).0.time(node).next(Duration::ZERO, then, node)
+    }
+
+    /// Returns whether the operation `id` is the last that has set or removed a key.
+    #[cfg(feature = "node")]
+    pub(super) fn is_last_write(&self, name: &EntryName, id: MessageId) -> bool {
+        self.record(name).is_some_and(|record| record.by == id)
     }
 
     /// Returns the record of an entry that was not removed.
@@ -214,6 +223,13 @@ impl Maps {
     /// Returns all entries and tombstones as they are now.
     pub(super) fn freeze(&self) -> Frozen<Arc<str>, Record> {
         self.records.freeze()
+    }
+
+    /// Returns the highest number that a write of the key may have had, and when it was made if that is known.
+    fn latest_write(&self, name: &EntryName) -> (WriteNumber, Option<Instant>) {
+        let kept = self.record(name).map(|record| (WriteNumber(record.number), Some(record.since)));
+        let forgotten = self.forgotten.of(name.topic());
+        kept.filter(|(number, _)| *number > forgotten).unwrap_or((forgotten, None))
     }
 
     fn record(&self, name: &EntryName) -> Option<&Record> {

@@ -9,7 +9,7 @@ use crate::{
     message::Message,
     proto::{
         CallOutcome, Choice, CloseReason, Detachment, Dismissal, Position, PushFacts, Recipients,
-        RecordKey, SessionState, Stamp,
+        RecordKey, SessionState, Stamp, Time,
         wire::maps::{EntryName, WriteNumber},
     },
 };
@@ -113,6 +113,9 @@ pub enum Op {
         number: WriteNumber,
         /// The value as JSON, or `None` if the key was removed.
         value: Option<Bytes>,
+        /// The push whose handler has written it, if one has. The time is that of the write's event, which is later than
+        /// `number` if the push may have run twice.
+        call: Option<(Cause, Time)>,
     },
     /// The clients of these sessions have the outcomes that operations before these positions have brought.
     OutcomesConfirmed(Vec<(SessionId, Position)>),

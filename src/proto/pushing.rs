@@ -6,6 +6,7 @@ pub(super) mod durability;
 pub(super) mod facts;
 pub(super) mod fence;
 pub(super) mod handled_keys;
+pub(super) mod held_answers;
 pub(super) mod inbox;
 pub(super) mod outcomes;
 pub(super) mod post;

@@ -129,6 +129,8 @@ mod kind {
     pub(super) const GRACE_PERIODS: u8 = 54;
     pub(super) const OUTCOMES_CONFIRMED: u8 = 55;
     pub(super) const DONOR: u8 = 56;
+    #[cfg(feature = "node")]
+    pub(super) const STORE_MARK: u8 = 57;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

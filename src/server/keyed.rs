@@ -154,7 +154,7 @@ impl<T: PartialEq> AwaitedPushes<T> {
     /// the batch has the messages that precede these outcomes.
     ///
     /// Returns nothing while this node asks the previous one for the client's position, because no message can be
-    /// read until then.
+    /// read until then. The same holds while answers are not safe yet.
     pub(super) fn known_outcomes(&self, feed: &Feed) -> Vec<(PushKey, PushOutcome)> {
         if self.0.is_empty() {
             return Vec::new();
@@ -162,7 +162,7 @@ impl<T: PartialEq> AwaitedPushes<T> {
         let session = feed.session();
         feed.hub().with(|core, now| {
             // `is_asking`: the session's last owner has yet to report how far the client has read.
-            if core.is_asking(session) {
+            if core.is_asking(session) || core.holds_answers(session) {
                 return Vec::new();
             }
             let outcome = |key: &PushKey| (key.clone(), core.replica().outcome(session, key, now));

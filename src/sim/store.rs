@@ -39,10 +39,10 @@ impl Store {
         for record in &contents.records {
             core.load(decode(record), now);
         }
+        core.handle_disk();
         core.finish_loading(now);
         contents.writers.insert(0, core.id());
         core.replace_writer(&contents.writers[1..], facts, now);
-        core.handle_disk();
     }
 
     /// Writes a node's records and checkpoints as they become due, until the future is dropped.

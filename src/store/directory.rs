@@ -54,8 +54,10 @@ impl Directory {
     pub(crate) fn open(path: &Path, cluster: &str) -> Result<Self, OpenError> {
         files::create_private_dir(path)?;
         let identity = read_identity(path)?;
-        if identity.is_none() && has_other_files(path)? {
-            return Err(OpenError::Foreign);
+        if identity.is_none()
+            && let Some(file) = find_other_file(path)?
+        {
+            return Err(OpenError::Foreign { file });
         }
         let mut options = files::private_options();
         options.read(true).write(true).create(true).truncate(false);
@@ -101,7 +103,11 @@ impl Directory {
         Files::sync(self)?;
         // The directory may be new, so its entry in the parent must be synced, too.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        files::sync_dir(parent.unwrap_or_else(|| Path::new(".")))
+        match files::sync_dir(parent.unwrap_or_else(|| Path::new("."))) {
+            // The process may enter the parent, but not read it. So it has hardly made this entry either.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
+            synced => synced,
+        }
     }
 }
 
@@ -173,10 +179,13 @@ fn names(path: &Path) -> io::Result<Vec<String>> {
     entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
-/// Returns whether there are files that a half-created store would not have.
-fn has_other_files(path: &Path) -> io::Result<bool> {
+/// Returns a file that a half-created store would not have. Volumes and checkouts bring hidden ones, which do not count.
+fn find_other_file(path: &Path) -> io::Result<Option<String>> {
     let ours = [LOCK, NEW_IDENTITY, LOST_AND_FOUND];
-    Ok(names(path)?.iter().any(|name| !ours.contains(&name.as_str())))
+    Ok(names(path)?
+        .into_iter()
+        .filter(|name| !ours.contains(&name.as_str()) && !name.starts_with('.'))
+        .min())
 }
 
 /// Returns the text of the file that names the version and cluster of the store at `path`, or `None` if it is missing.
@@ -198,7 +207,7 @@ fn check_identity(identity: &str, cluster: &str) -> Result<(), OpenError> {
         Some((version, rest.strip_suffix('\n')?))
     });
     match title {
-        None => Err(OpenError::Foreign),
+        None => Err(OpenError::Foreign { file: IDENTITY.to_owned() }),
         Some((version, _)) if *version != VERSION.to_string() => Err(OpenError::Version),
         Some((_, named)) if named != cluster => {
             Err(OpenError::OtherCluster { cluster: named.to_owned() })
@@ -271,13 +280,23 @@ mod tests {
     fn a_directory_that_is_no_store_of_this_version_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("letter.txt"), "dear").unwrap();
-        assert!(matches!(Directory::open(dir.path(), "chat"), Err(OpenError::Foreign)));
+        assert!(
+            Directory::open(dir.path(), "chat").unwrap_err().to_string().contains("letter.txt")
+        );
         assert_eq!(names(dir.path()).unwrap(), ["letter.txt"]);
 
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(IDENTITY), "exosphere store 2\nchat\n").unwrap();
         assert!(matches!(Directory::open(dir.path(), "chat"), Err(OpenError::Version)));
         fs::write(dir.path().join(IDENTITY), "exosphere stor").unwrap();
-        assert!(matches!(Directory::open(dir.path(), "chat"), Err(OpenError::Foreign)));
+        assert!(matches!(Directory::open(dir.path(), "chat"), Err(OpenError::Foreign { .. })));
+    }
+
+    #[test]
+    fn hidden_entries_do_not_make_a_directory_foreign() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(".gitkeep"), "").unwrap();
+        fs::create_dir(dir.path().join(".snapshot")).unwrap();
+        Directory::open(dir.path(), "chat").unwrap();
     }
 }

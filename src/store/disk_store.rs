@@ -7,7 +7,8 @@ use std::io;
 
 use super::{
     directory::{Append, Files},
-    head::{FileKind, Head, name_of, parse_file_name, unfinished_name},
+    head::{FileKind, Head, damaged_name, name_of, parse_file_name, unfinished_name},
+    record::{self, Mark},
 };
 use crate::{id::NodeId, proto::wire::Encoded};
 
@@ -26,7 +27,11 @@ pub(crate) struct DiskStore<F: Files> {
     /// The number of the next checkpoint and its journal.
     next_number: u64,
     journal: Option<Output<F::File>>,
+    /// The records from before the first journal. It repeats them, so that it can replace its checkpoint.
+    first_records: Vec<Encoded>,
     checkpoint: Option<Checkpoint<F::File>>,
+    /// The files that were found damaged. They are set aside once a checkpoint has replaced them.
+    damaged: Vec<String>,
     /// The newest checkpoint that is on the disk.
     newest_checkpoint: Option<u64>,
     /// True once this node has stored a checkpoint. One that it has found may be damaged.
@@ -52,12 +57,12 @@ struct Output<A> {
 
 impl<F: Files> DiskStore<F> {
     /// Creates a store in a directory, to which `node` writes. Older files stay until the first
-    /// checkpoints are stored.
+    /// checkpoints are stored, and the `damaged` ones stay for good.
     ///
     /// # Errors
     ///
     /// Returns an error if the disk cannot be read. Nothing was changed then.
-    pub(crate) fn new(files: F, node: NodeId) -> io::Result<Self> {
+    pub(crate) fn new(files: F, node: NodeId, damaged: Vec<String>) -> io::Result<Self> {
         let names = files.list()?;
         let numbers = names.iter().filter_map(|name| parse_file_name(name));
         let checkpoints = numbers.clone().filter(|&(kind, _)| kind == FileKind::Checkpoint);
@@ -71,7 +76,9 @@ impl<F: Files> DiskStore<F> {
             node,
             next_number,
             journal,
+            first_records: Vec::new(),
             checkpoint,
+            damaged,
             newest_checkpoint,
             is_newest_own: false,
             is_restarting,
@@ -101,7 +108,8 @@ impl<F: Files> DiskStore<F> {
     /// Stores records after those that were stored before. They are on the disk when this returns.
     pub(crate) fn append(&mut self, records: Vec<Encoded>) -> io::Result<()> {
         let Some(journal) = &mut self.journal else {
-            return Ok(()); // The journal begins with the first checkpoint, which includes these records.
+            self.first_records = records; // The journal begins with the first checkpoint.
+            return Ok(());
         };
         if records.is_empty() {
             return Ok(());
@@ -109,14 +117,21 @@ impl<F: Files> DiskStore<F> {
         for record in &records {
             journal.push(record)?;
         }
-        journal.sync()
+        journal.sync()?;
+        journal.push(&Mark::Synced(journal.written_bytes).encode())?;
+        journal.write()
+    }
+
+    /// Syncs the journal's last mark, because no further records will.
+    pub(crate) fn finish(&mut self) -> io::Result<()> {
+        self.journal.as_mut().map_or(Ok(()), Output::sync)
     }
 
     /// Begins a checkpoint of these parts, which are taken one by one as they are written. Later
-    /// records come after the checkpoint.
+    /// records come after the checkpoint. `has_gap` is true if it has something that the earlier records lack.
     ///
     /// No other checkpoint may be in progress.
-    pub(crate) fn begin_checkpoint<P>(&mut self, parts: P) -> io::Result<()>
+    pub(crate) fn begin_checkpoint<P>(&mut self, parts: P, has_gap: bool) -> io::Result<()>
     where
         P: IntoIterator<Item = Encoded, IntoIter: Send + 'static>,
     {
@@ -124,13 +139,17 @@ impl<F: Files> DiskStore<F> {
         self.next_number += 1;
         let mut journal =
             self.create_output(&name_of(FileKind::Journal, number), FileKind::Journal, number)?;
+        if !has_gap {
+            journal.push(&Mark::Continues.encode())?;
+        }
         journal.sync()?;
         let output = self.create_output(&unfinished_name(number), FileKind::Checkpoint, number)?;
         self.files.sync()?;
         self.journal = Some(journal);
         let parts = Box::new(parts.into_iter());
         self.checkpoint = Some(Checkpoint { number, parts, output });
-        Ok(())
+        let first_records = std::mem::take(&mut self.first_records);
+        self.append(first_records)
     }
 
     /// Writes and syncs the next `SLICE_BYTES` of the checkpoint. After the last part, gives the file its final name,
@@ -196,7 +215,9 @@ impl<F: Files> DiskStore<F> {
         for name in self.files.list()? {
             let is_unfinished = name.ends_with(".new");
             let is_old = parse_file_name(&name).is_some_and(|(_, number)| number < keep_from);
-            if is_old || is_unfinished {
+            if self.damaged.contains(&name) {
+                self.files.rename(&name, &damaged_name(&name))?;
+            } else if is_old || is_unfinished {
                 self.files.remove(&name)?;
             }
         }
@@ -205,14 +226,9 @@ impl<F: Files> DiskStore<F> {
 }
 
 impl<A: Append> Output<A> {
-    /// Buffers a record after its checksum, and writes the buffer once it is full.
-    fn push(&mut self, record: &Encoded) -> io::Result<()> {
-        let [head, payload] = record.pieces();
-        let checksum =
-            crc32c::crc32c_append(crc32c::crc32c_append(self.checksum_seed, head), payload);
-        self.buffer.extend(checksum.to_be_bytes());
-        self.buffer.extend_from_slice(head);
-        self.buffer.extend_from_slice(payload);
+    /// Buffers the record of a frame, and writes the buffer once it is full.
+    fn push(&mut self, frame: &Encoded) -> io::Result<()> {
+        record::write(frame, self.checksum_seed, &mut self.buffer);
         if self.buffer.len() >= WRITE_BYTES {
             self.write()?;
         }

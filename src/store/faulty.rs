@@ -44,6 +44,17 @@ struct Disk {
 struct Content {
     bytes: Vec<u8>,
     synced_bytes: usize,
+    /// True if each read fails, as it does on a bad sector.
+    is_unreadable: bool,
+}
+
+/// A file that can be opened, but not read.
+struct BadSector;
+
+impl Read for BadSector {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::Error::other("input/output error"))
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -64,7 +75,7 @@ impl FaultyFiles {
     pub(crate) fn put(&self, name: &str, bytes: Vec<u8>) {
         let mut disk = self.lock();
         let synced_bytes = bytes.len();
-        disk.contents.push(Content { bytes, synced_bytes });
+        disk.contents.push(Content { bytes, synced_bytes, is_unreadable: false });
         let content = disk.contents.len() - 1;
         disk.names.insert(name.to_owned(), content);
         disk.synced_names.insert(name.to_owned(), content);
@@ -74,6 +85,13 @@ impl FaultyFiles {
     pub(crate) fn get(&self, name: &str) -> Vec<u8> {
         let disk = self.lock();
         disk.contents[disk.names[name]].bytes.clone()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn make_unreadable(&self, name: &str) {
+        let mut disk = self.lock();
+        let content = disk.names[name];
+        disk.contents[content].is_unreadable = true;
     }
 
     /// Makes a fault begin after this many calls.
@@ -185,6 +203,9 @@ impl Files for FaultyFiles {
     fn read(&self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         let disk = self.lock();
         let content = disk.names.get(name).ok_or(io::ErrorKind::NotFound)?;
+        if disk.contents[*content].is_unreadable {
+            return Ok(Box::new(BadSector));
+        }
         Ok(Box::new(io::Cursor::new(disk.contents[*content].bytes.clone())))
     }
 

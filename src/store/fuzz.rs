@@ -56,13 +56,14 @@ fn as_records(bytes: &[u8]) {
 }
 
 /// Writes a valid store, damages its journal as the fuzzer's input says, and recovers it. Checks that recovery yields
-/// only a prefix of the operations that were written, unchanged and in order.
+/// only operations that were written, unchanged and in order.
 fn as_damage(bytes: &[u8]) {
     let files = FaultyFiles::default();
     let store = || {
-        let mut store = DiskStore::new(files.clone(), NODE)?;
+        let mut store = DiskStore::new(files.clone(), NODE, Vec::new())?;
         let part = SnapshotPart::End { view: Position::new() };
-        store.begin_checkpoint(vec![Encoded::snapshot(1, 0, &part)])?;
+        let has_gap = false;
+        store.begin_checkpoint(vec![Encoded::snapshot(1, 0, &part)], has_gap)?;
         store.continue_checkpoint()?;
         store.append((0..OPERATIONS).map(|seq| Encoded::op(id(seq), &op(seq))).collect())
     };
@@ -85,8 +86,10 @@ fn as_damage(bytes: &[u8]) {
         let Frame::Operation { id: read_id, op: read_op, .. } = frame else {
             panic!("a frame that was never written: {frame:?}");
         };
-        assert_eq!((*read_id, read_op), (id(next), &op(next)));
-        next += 1;
+        let seq = read_id.seq.get();
+        assert!(seq >= next);
+        assert_eq!((*read_id, read_op), (id(seq), &op(seq)));
+        next = seq + 1;
         true
     });
 }

@@ -76,6 +76,11 @@ pub(crate) fn unfinished_name(number: u64) -> String {
     format!("{number}.checkpoint.new")
 }
 
+/// Returns the name under which a damaged file is kept.
+pub(crate) fn damaged_name(name: &str) -> String {
+    format!("{name}.damaged")
+}
+
 /// Returns the kind and the number of the file with this name. `None` if it is not a store's
 /// journal or checkpoint.
 pub(crate) fn parse_file_name(name: &str) -> Option<(FileKind, u64)> {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use super::{
-    Cut, DiskStore, Loaded, Recovered,
+    Cut, DiskStore, Files, Loaded, Recovered,
     faulty::{DiskFault, FaultyFiles},
+    record::Mark,
     recover,
 };
 use crate::{
@@ -85,8 +86,8 @@ fn recovered(files: &FaultyFiles) -> (u64, Recovered) {
 
 /// Returns a store that has its first checkpoint.
 fn begun(files: &FaultyFiles) -> DiskStore<FaultyFiles> {
-    let mut store = DiskStore::new(files.clone(), NODE).unwrap();
-    store.begin_checkpoint(checkpoint(0)).unwrap();
+    let mut store = DiskStore::new(files.clone(), NODE, Vec::new()).unwrap();
+    store.begin_checkpoint(checkpoint(0), false).unwrap();
     assert!(store.continue_checkpoint().unwrap().is_some());
     store
 }
@@ -102,6 +103,11 @@ fn ends(journal: &[u8]) -> Vec<usize> {
     ends
 }
 
+/// Returns how many of a journal's first `records` are messages, if it has one batch of them between two marks.
+fn messages_among(records: usize, batch: u64) -> u64 {
+    (records as u64).saturating_sub(1).min(batch)
+}
+
 #[test]
 fn all_stored_records_are_recovered() {
     let files = FaultyFiles::default();
@@ -110,7 +116,7 @@ fn all_stored_records_are_recovered() {
     store.append(records(5..9)).unwrap();
     let (next, recovered) = recovered(&files);
     assert_eq!(next, 9);
-    assert_eq!(recovered, Recovered { records: 10, unfit: 0, cuts: Vec::new() });
+    assert_eq!(recovered, Recovered { records: 10, ..Recovered::default() });
 }
 
 #[test]
@@ -123,7 +129,8 @@ fn a_torn_journal_is_cut_after_its_last_whole_record() {
         files.put("1.journal", journal[..length].to_vec());
         let (next, recovered) = recovered(&files);
         let whole = ends.iter().rposition(|&end| end <= length);
-        assert_eq!(next, whole.unwrap_or(0) as u64, "torn at {length}");
+        assert_eq!(next, messages_among(whole.unwrap_or(0), 4), "torn at {length}");
+        assert_eq!(recovered.lost_in, None, "torn at {length}");
         let at = whole.map_or(0, |whole| ends[whole]);
         let cut = Cut { file: "1.journal".into(), at: at as u64, bytes: (length - at) as u64 };
         let cuts = if whole.is_some() && at == length { vec![] } else { vec![cut] };
@@ -132,7 +139,7 @@ fn a_torn_journal_is_cut_after_its_last_whole_record() {
 }
 
 #[test]
-fn a_journal_is_cut_before_a_record_with_a_flipped_bit() {
+fn a_flipped_bit_before_the_last_sync_is_never_taken_for_a_torn_write() {
     let files = FaultyFiles::default();
     begun(&files).append(records(0..4)).unwrap();
     let journal = files.get("1.journal");
@@ -144,7 +151,9 @@ fn a_journal_is_cut_before_a_record_with_a_flipped_bit() {
             files.put("1.journal", flipped);
             let (next, recovered) = recovered(&files);
             let whole = ends.iter().rposition(|&end| end <= at);
-            assert_eq!(next, whole.unwrap_or(0) as u64, "bit {bit} of byte {at}");
+            assert_eq!(next, messages_among(whole.unwrap_or(0), 4), "bit {bit} of byte {at}");
+            let is_in_last_mark = at >= journal.len() - Mark::BYTES;
+            assert_eq!(recovered.lost_in.is_none(), is_in_last_mark, "bit {bit} of byte {at}");
             assert_eq!(recovered.cuts.len(), 1, "bit {bit} of byte {at}");
             assert_eq!(recovered.cuts[0].at, whole.map_or(0, |whole| ends[whole]) as u64);
         }
@@ -156,7 +165,7 @@ fn a_damaged_checkpoint_loses_nothing() {
     let files = FaultyFiles::default();
     let mut store = begun(&files);
     store.append(records(0..4)).unwrap();
-    store.begin_checkpoint(checkpoint(4)).unwrap();
+    store.begin_checkpoint(checkpoint(4), false).unwrap();
     assert!(store.continue_checkpoint().unwrap().is_some());
     store.append(records(4..7)).unwrap();
     let whole = files.get("2.checkpoint");
@@ -165,8 +174,44 @@ fn a_damaged_checkpoint_loses_nothing() {
         flipped[at] ^= 0x10;
         files.put("2.checkpoint", flipped);
         let (next, recovered) = recovered(&files);
-        assert_eq!((next, recovered.cuts.len()), (7, 1), "byte {at}");
+        assert_eq!((next, recovered.lost_in), (7, None), "byte {at}");
+        assert_eq!(recovered.damaged, ["2.checkpoint"], "byte {at}");
     }
+    files.put("2.checkpoint", whole);
+    files.make_unreadable("2.checkpoint");
+    let (next, recovered) = recovered(&files);
+    assert_eq!((next, recovered.lost_in), (7, None));
+}
+
+#[test]
+fn a_file_that_no_other_can_replace_is_reported_as_a_loss() {
+    for (name, is_missing) in [("2.checkpoint", false), ("2.journal", false), ("2.journal", true)] {
+        let files = FaultyFiles::default();
+        let mut store = begun(&files);
+        let has_gap = true;
+        store.begin_checkpoint(checkpoint(4), has_gap).unwrap();
+        store.continue_checkpoint().unwrap();
+        if is_missing {
+            files.remove(name).unwrap();
+        } else {
+            files.make_unreadable(name);
+        }
+        assert_eq!(recovered(&files).1.lost_in.as_deref(), Some(name));
+    }
+}
+
+#[test]
+fn a_damaged_file_outlasts_all_later_checkpoints() {
+    let files = FaultyFiles::default();
+    begun(&files).append(records(0..4)).unwrap();
+    let journal = files.get("1.journal");
+    let mut store = DiskStore::new(files.clone(), NODE, vec!["1.journal".to_owned()]).unwrap();
+    for _ in 0..3 {
+        store.begin_checkpoint(checkpoint(0), true).unwrap();
+        store.continue_checkpoint().unwrap();
+    }
+    assert_eq!(files.get("1.journal.damaged"), journal);
+    assert_eq!(recovered(&files).1.lost_in, None);
 }
 
 #[test]
@@ -189,10 +234,10 @@ fn old_files_are_removed_except_the_checkpoint_before_the_last() {
     let mut store = begun(&files);
     for next in 1..10 {
         store.append(records(next - 1..next)).unwrap();
-        store.begin_checkpoint(checkpoint(next)).unwrap();
+        store.begin_checkpoint(checkpoint(next), false).unwrap();
         assert!(store.continue_checkpoint().unwrap().is_some());
     }
-    let names = super::directory::Files::list(&files).unwrap();
+    let names = files.list().unwrap();
     assert_eq!(names, ["10.checkpoint", "10.journal", "9.checkpoint", "9.journal"]);
     assert_eq!(recovered(&files).0, 9);
 }
@@ -202,12 +247,12 @@ fn old_files_are_removed_except_the_checkpoint_before_the_last() {
 fn store_some(files: &FaultyFiles, from: u64, dice: &mut Dice) -> (u64, u64) {
     let (mut handed, mut stored) = (from, from);
     let mut attempt = || {
-        let mut store = DiskStore::new(files.clone(), NODE)?;
+        let mut store = DiskStore::new(files.clone(), NODE, Vec::new())?;
         let mut under_way = true;
-        store.begin_checkpoint(checkpoint(from))?;
+        store.begin_checkpoint(checkpoint(from), false)?;
         for _ in 0..dice.below(30) {
             if !under_way && dice.below(4) == 0 {
-                store.begin_checkpoint(checkpoint(handed))?;
+                store.begin_checkpoint(checkpoint(handed), false)?;
                 under_way = true;
             } else if under_way && dice.below(2) == 0 {
                 under_way = store.continue_checkpoint()?.is_none();
@@ -247,6 +292,10 @@ fn stored_messages_survive_every_failure() {
             let (next, recovered) = recovered(&files);
             assert!(stored <= next, "seed {seed}, life {life}: {stored} stored, {recovered:?}");
             assert!(next <= handed, "seed {seed}, life {life}: more than was given");
+            assert_eq!(
+                recovered.lost_in, None,
+                "seed {seed}, life {life}: a power cut is no damage"
+            );
             from = next;
         }
     }
@@ -261,7 +310,7 @@ fn stored_messages_survive_every_restart_of_the_store() {
     for seed in 0..2_000 {
         let files = FaultyFiles::default();
         let mut dice = Dice::new(seed);
-        let mut store = DiskStore::new(files.clone(), NODE).unwrap();
+        let mut store = DiskStore::new(files.clone(), NODE, Vec::new()).unwrap();
         let (mut handed, mut stored, mut has_failed) = (0, 0, false);
         for _ in 0..6 {
             let faults = [
@@ -279,7 +328,7 @@ fn stored_messages_survive_every_restart_of_the_store() {
                     store.restart()?;
                     restarts += 1;
                 }
-                store.begin_checkpoint(checkpoint(handed))?;
+                store.begin_checkpoint(checkpoint(handed), has_failed)?;
                 let mut is_whole = false;
                 for _ in 0..dice.below(10) {
                     let more = dice.below(3) as u64;
@@ -299,6 +348,7 @@ fn stored_messages_survive_every_restart_of_the_store() {
         let (next, recovered) = recovered(&files);
         assert!(stored <= next, "seed {seed}: {stored} stored, {next} found, {recovered:?}");
         assert!(next <= handed, "seed {seed}: more than was given");
+        assert_eq!(recovered.lost_in, None, "seed {seed}: a power cut is no damage");
     }
     assert!(restarts > 1_000, "{restarts}");
 }
@@ -334,9 +384,9 @@ fn a_store_file_matches_the_example_in_the_protocol_notes() {
     let (id, op) = (MessageId::new(node(2), Seq::new(7)), Op::SessionReady { session });
 
     let files = FaultyFiles::default();
-    let mut store = DiskStore::new(files.clone(), node(1)).unwrap();
+    let mut store = DiskStore::new(files.clone(), node(1), Vec::new()).unwrap();
     for _ in 0..2 {
-        store.begin_checkpoint(checkpoint(0)).unwrap();
+        store.begin_checkpoint(checkpoint(0), false).unwrap();
         store.continue_checkpoint().unwrap();
     }
     store.append(vec![Encoded::op(id, &op)]).unwrap();

@@ -81,7 +81,7 @@ fn deploy_folder() -> PathBuf {
 #[test]
 fn the_deployment_files_name_only_variables_that_exist() {
     let table = fs::read_to_string(support::repository().join("docs/settings.md")).unwrap();
-    for file in ["Dockerfile", "compose.yml", "kubernetes.yml"] {
+    for file in ["Dockerfile", "compose.yml", "kubernetes.yml", "statefulset.yml"] {
         let text = fs::read_to_string(deploy_folder().join(file)).unwrap();
         let words = text.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
         let names: Vec<_> = words.filter(|word| word.starts_with("EXOSPHERE")).collect();
@@ -99,7 +99,7 @@ fn the_deployment_files_pass_their_validators() {
     for (name, args) in [
         ("hadolint", "Dockerfile"),
         ("check-jsonschema", "--builtin-schema vendor.compose-spec compose.yml"),
-        ("kubernetes-validate", "--strict kubernetes.yml"),
+        ("kubernetes-validate", "--strict kubernetes.yml statefulset.yml"),
     ] {
         let variable = name.to_uppercase().replace('-', "_");
         let program = support::installed(home, name, &variable);

@@ -28,6 +28,8 @@ mod private_events;
 #[cfg(feature = "sim")]
 mod renewals;
 #[cfg(feature = "sim")]
+mod safety;
+#[cfg(feature = "sim")]
 mod second_runs;
 mod sign_in;
 #[cfg(feature = "sim")]

@@ -4,12 +4,18 @@ use std::{
     fs,
     io::{BufRead, BufReader},
     path::PathBuf,
+    pin::pin,
     process::{Child, Command, Stdio},
 };
 
-use exosphere::{Grant, Node, SigningKey, StoreState, report::WarningReport};
+use exosphere::{
+    Grant, Node, SigningKey, StoreState,
+    client::Client,
+    live::{self, App, Channel, Data, Event, Topic, anyone, topic_map::MapError},
+    report::WarningReport,
+};
 
-use crate::support::{Place, until};
+use crate::support::{self, Place, TIMEOUT, until, within};
 
 /// A file system of 4 MiB, in a mount namespace that ends with its process.
 struct Volume {
@@ -61,6 +67,37 @@ async fn a_store_that_has_filled_its_volume_makes_room_with_its_older_files() {
     until("the store has failed", || node.store_state() != Some(StoreState::Working)).await;
     until("the store works", || node.store_state() == Some(StoreState::Working)).await;
     assert!(try_store(&node).await);
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
+async fn a_node_with_a_full_volume_answers_nothing_until_there_is_room() {
+    const STORED: Event<String> = Event::new("stored");
+    let store = async |room: Topic, Data(text): Data<String>| -> live::Result {
+        Ok(room.emit(STORED, text).await?)
+    };
+    let place = Place::new("full-answers");
+    let volume = Volume::new(&place);
+    let app = App::new().channel("/room", Channel::new(anyone).on("store", store));
+    let node = place.node().mount(app).store(volume.path.join("store")).start().await.unwrap();
+    let (http, map) = (support::serve(&node), node.topic("/map").unwrap().map());
+    let client = Client::builder([format!("ws://{http}/live")]).await.unwrap();
+    let room = client.subscribe("/room").await.unwrap();
+    fs::write(volume.path.join("filler"), vec![0; 4 << 20]).unwrap_err();
+
+    let mut call = pin!(room.call::<()>("store", "x".repeat(32 << 10)));
+    let until_stopped = async {
+        while support::get(http, "/healthz").await.status == 200 {}
+        assert_eq!(map.set("a", &1).await.unwrap_err(), MapError::NotReady);
+    };
+    tokio::select! {
+        answer = &mut call => panic!("{answer:?}"),
+        () = within(TIMEOUT, "the node stops", until_stopped) => {}
+    }
+
+    fs::remove_file(volume.path.join("filler")).unwrap();
+    call.await.unwrap();
+    map.set("a", &1).await.unwrap();
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ mod bridges;
 mod certificates;
 #[cfg(feature = "sim")]
 mod clocks;
+mod damage;
 mod deploys;
 #[cfg(all(feature = "client", feature = "sim"))]
 mod fail_stop;
@@ -33,6 +34,8 @@ mod readiness;
 mod released_stores;
 #[cfg(all(unix, feature = "client"))]
 mod rollout;
+#[cfg(unix)]
+mod signals;
 mod store;
 mod strangers;
 mod upgrade;

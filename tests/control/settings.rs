@@ -260,6 +260,8 @@ fn with_everything(place: &Place) -> Builder {
         .role("edge")
         .tag("zone", "a")
         .store(place.dir().join("store"))
+        .memory_only()
+        .accept_loss("7.journal")
         .flight_recorder(10, 20)
         .on_reload(|| Ok(()))
 }
@@ -267,8 +269,9 @@ fn with_everything(place: &Place) -> Builder {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tower_control_shows_every_setting_of_the_builder() {
     let places = [Place::new("plain"), Place::new("everything")];
+    let plain = exosphere::Node::builder(places[0].cluster()).secret_file(places[0].secret());
     let (plain, tower) =
-        tokio::join!(Tower::start(places[0].node()), Tower::start(with_everything(&places[1])));
+        tokio::join!(Tower::start(plain), Tower::start(with_everything(&places[1])));
     let report = tower.get(&format!("/api/v1/nodes/{}", tower.node.id())).await;
     assert!(!report.to_string().contains("hush"), "{report}");
     assert_eq!(report["settings"], tower.get("/api/v1/settings").await);

@@ -31,7 +31,7 @@ mod long {
 
     #[test]
     #[ignore = "full tier: slow"]
-    fn nothing_is_lost_repeated_or_disordered_when_all_nodes_are_killed_at_once() {
+    fn nothing_is_lost_repeated_or_disordered_when_the_power_of_all_nodes_is_cut() {
         torture(&["--rounds", "2", "--fault", "all"]);
     }
 

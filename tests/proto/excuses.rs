@@ -15,7 +15,7 @@ use crate::ceilings;
 pub(crate) enum Excuse {
     /// The node that ran or accepted the push has died, before a survivor within reach of the next owner knew the outcome.
     NodeDied,
-    /// All nodes that had the push at its acknowledgement have crashed, so it is never handled.
+    /// A push or a message was on several nodes when it became safe, and all of them have crashed.
     AllCopiesCrashed,
     /// Two live nodes that were apart have both had the push's session, and do not agree on the owner yet.
     Fork,
@@ -24,9 +24,9 @@ pub(crate) enum Excuse {
     FalseDeath,
     /// A false death has made a push run twice, and one of the runs has handled it. No push waits for the other run.
     SurplusRun,
-    /// A message has died with the last node that had it, and no store has brought it back.
+    /// It became safe while no peer had caught up, and has died with its node. No store has brought it back.
     OnlyCopyLost,
-    /// The same has happened to the operation that made a session a reader of its topic.
+    /// The operation that made a session a reader of its topic has died with the last node that had it.
     JoinLost,
     /// A wrong clock has dated a message, on a node that had not caught up or by ten minutes from its twin.
     WrongClock,

@@ -91,7 +91,7 @@ impl Place {
     /// Returns the builder of a node in this process that joins the cluster. Its links outlast a machine that stands still.
     pub(crate) fn node(&self) -> exosphere::Builder {
         let builder = exosphere::Node::builder(self.cluster()).secret_file(self.secret());
-        builder.link_timeout(Duration::from_secs(5))
+        builder.memory_only().link_timeout(Duration::from_secs(5))
     }
 }
 

@@ -12,8 +12,10 @@ pub(crate) enum Excuse {
     /// A push or a message is repeated, because its node died before a peer knew what it had handled or delivered.
     /// Or a node warns of that death.
     NodeDied,
-    /// A message is lost, because only a killed node had it.
+    /// A message that was safe is lost, because its node was cut off from all peers, and then killed.
     OnlyCopyLost,
+    /// An event of an unanswered call has died with its node. The second run has left it out, but has emitted others.
+    LeftOutBySecondRun,
     /// A send or a message is repeated, because its client was at a node while that node was cut off.
     /// Or a node warns of that cut.
     CutOff,

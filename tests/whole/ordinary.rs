@@ -18,7 +18,7 @@ use crate::{
 const TEST: &str = "ordinary::handlers_lose_no_event_and_calls_run_once";
 
 /// How much each excuse may cover in 100 seeds.
-const CEILINGS: Ceilings = &[(Excuse::OnlyCopyLost, 10)];
+const CEILINGS: Ceilings = &[(Excuse::LeftOutBySecondRun, 10)];
 
 const COUNTED: &[&str] = &["retries", "inherited", "gaps", "kills", "partitions", "latecomers"];
 

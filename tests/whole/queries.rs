@@ -86,7 +86,8 @@ fn no_query_or_load_waits_for_a_write_that_has_died_with_its_node() {
             sleep(SECOND).await;
             cluster.cut(0, 1);
             cluster.cut(0, 2);
-            cluster.topic(0, MAP).unwrap().map().set(KEY, &1).await.unwrap();
+            let entries = cluster.topic(0, MAP).unwrap().map();
+            timeout(SECOND / 10, entries.set(KEY, &1)).await.expect_err("it is not safe");
             until("the write is shown", SECOND, || !shown.current().unwrap().is_empty()).await;
             cluster.crash(0);
             uplink.bar(0, true);

@@ -2,7 +2,7 @@
 #
 #     kubectl create secret generic notifications --from-env-file .env
 #
-# The nodes have no store: messages and sessions last for as long as one pod does.
+# The nodes have no store: messages and sessions last for as long as one pod does. For maps, use `statefulset.yml`.
 
 # For clients. Point your Ingress or Gateway here.
 apiVersion: v1
@@ -56,7 +56,7 @@ spec:
 ---
 apiVersion: apps/v1
 kind: Deployment
-metadata: { name: notifications }
+metadata: { name: notifications, labels: { storage: none } }
 spec:
   replicas: 3
   # If a licence has only as many seats as `replicas`, and no spare seat, the additional pod never becomes ready.

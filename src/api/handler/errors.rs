@@ -65,7 +65,7 @@ impl From<PublishError> for Close {
             PublishError::InTransaction { .. } => {
                 return FailedCall::new(CloseCode::Internal, NOT_HANDLED, &cause).into();
             }
-            PublishError::NotReady => return Retry::because(cause).into(),
+            PublishError::NotReady | PublishError::NotSafe => return Retry::because(cause).into(),
             // The client should continue on another node.
             PublishError::ShuttingDown => return Self::new(CloseCode::GoingAway, cause),
             // The client must not learn the names of the application's filters.

@@ -26,7 +26,7 @@ use crate::{
     },
     base::clock,
     id::NodeId,
-    proto::{Act, MemberState, StartAt},
+    proto::{Act, MemberState, Reach, StartAt},
 };
 
 /// How long parts are gathered into one message, at first. Each message adds [`SLOWER_EACH`], so that the messages
@@ -139,6 +139,7 @@ impl TextStream {
         let receipt = Receipt::new(id, Arc::clone(hub));
         let others = self.cluster.members().with_unannounced().members().len().saturating_sub(1);
         let _ = tokio::time::timeout(KNOWN_TIMEOUT, receipt.stored(others)).await; // A node may just have died.
+        hub.secure(Reach::Copies).await?;
         Ok(StreamWriter { run, commands, ended })
     }
 
@@ -209,9 +210,11 @@ impl TextStream {
         let Some(writer) = run.writer else {
             StreamEntry::new(run.number, EntryKind::End(StreamEnd::Stopped))
                 .publish(&self.topic)?;
+            self.topic.hub.secure(Reach::Copies).await?;
             return Ok(true);
         };
         StreamEntry::new(run.number, EntryKind::Notice(WriterNotice::Stop)).publish(&self.topic)?;
+        self.topic.hub.secure(Reach::Copies).await?;
         Ok(match tokio::time::timeout(ANSWER_TIMEOUT, self.end_of(run)).await.ok().flatten() {
             Some(end) => end == StreamEvent::End(StreamEnd::Stopped),
             // A writer that is only slow will still stop. One whose node has died meanwhile has failed.
@@ -302,7 +305,7 @@ impl StreamWriter {
         }
     }
 
-    /// Ends the stream as [finished](StreamEnd::Finished).
+    /// Ends the stream as [finished](StreamEnd::Finished), and waits until all of it is [safe](crate::Durability).
     ///
     /// # Errors
     ///
@@ -410,7 +413,11 @@ impl WriterTask {
         };
         self.until_writable().await;
         let entry = StreamEntry::new(self.run, EntryKind::End(end.clone()));
-        let end = entry.publish(&self.topic).map_or_else(|_| shutting_down(), |_| end);
+        let end = match entry.publish(&self.topic) {
+            Ok(_) if self.topic.hub.until_safe(Reach::Copies).await.is_ok() => end,
+            Ok(_) => StreamEnd::Failed(PublishError::NotSafe.to_string()),
+            Err(_) => shutting_down(),
+        };
         let counters = self.topic.hub.counters();
         let counter = match end {
             StreamEnd::Finished => &counters.streams_finished,

@@ -12,9 +12,11 @@ use super::{PublishError, Receipt, Topic};
 use crate::{
     api::handler::HandlerError,
     base::clock,
-    hub::{DryRun, NotReady, Refusal},
+    hub::{CurrentCall, DryRun, NO_STORE, NotReady, Refusal},
     message::{JsonError, refusal::code},
-    proto::{Close, CloseCode, FailedCall, MapCopy, MapRefused, Refused, wire::maps::EntryName},
+    proto::{
+        Close, CloseCode, FailedCall, MapCopy, MapRefused, Reach, Refused, wire::maps::EntryName,
+    },
 };
 
 pub use changes::{MapChange, MapChanges};
@@ -56,15 +58,18 @@ pub struct TopicMap<T> {
 }
 
 impl<T> TopicMap<T> {
-    /// Sets a key's value. Returns as soon as this node has it. To wait for more, see [`Receipt`].
+    /// Sets a key's value. Returns once it is [safe](crate::Durability), and a `get` on any node finds it.
+    ///
+    /// In a handler, this returns at once, and the handler's answer waits instead. Elsewhere, make many writes in a
+    /// [batch](crate::ClusterHandle::batch).
     ///
     /// # Errors
     ///
-    /// [`MapError`]: nothing changed.
+    /// [`MapError`]: nothing changed, unless it has [`PublishError::NotSafe`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing changed.
+    /// If the future is dropped, the map may change all the same.
     #[doc(alias = "put", alias = "insert")]
     pub async fn set(&self, key: impl fmt::Display, value: &T) -> Result<Receipt, MapError>
     where
@@ -80,15 +85,15 @@ impl<T> TopicMap<T> {
         self.write(&key.to_string(), Some(&value)).await
     }
 
-    /// Removes a key. That is no error if the map lacks it.
+    /// Removes a key, and waits as [`set`](Self::set) does. That is no error if the map lacks it.
     ///
     /// # Errors
     ///
-    /// [`MapError`]: nothing changed.
+    /// [`MapError`]: nothing changed, unless it has [`PublishError::NotSafe`].
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future before it is ready means that nothing changed.
+    /// If the future is dropped, the map may change all the same.
     #[doc(alias = "delete")]
     pub async fn remove(&self, key: impl fmt::Display) -> Result<Receipt, MapError> {
         self.write(&key.to_string(), None).await
@@ -108,6 +113,7 @@ impl<T> TopicMap<T> {
         T: DeserializeOwned,
     {
         let name = EntryName::new(self.topic.name(), &key.to_string());
+        CurrentCall::with_run(|run| run.note_read(name.topic(), name.key()));
         let value =
             self.topic.hub.read_current(|core| core.replica().maps().get(&name).cloned()).await?;
         value.map(|value| parse_value(name.key(), &value)).transpose()
@@ -128,6 +134,8 @@ impl<T> TopicMap<T> {
     where
         T: DeserializeOwned,
     {
+        let all_keys = "";
+        CurrentCall::with_run(|run| run.note_read(self.topic.name(), all_keys));
         let mut entries = BTreeMap::new();
         for entry in self.topic.copy_of_map().await?.entries() {
             entries.insert(entry.key.to_owned(), parse_value(entry.key, entry.value.as_bytes())?);
@@ -146,6 +154,9 @@ impl<T> TopicMap<T> {
         if !(1..=MAX_KEY_BYTES).contains(&key.len()) {
             return Err(MapError::InvalidKey { bytes: key.len() });
         }
+        if !hub.keeps_maps() {
+            return Err(MapError::NoStore);
+        }
         if DryRun::is_running() {
             return Ok(Receipt::of_dry_run(Arc::clone(hub)));
         }
@@ -160,12 +171,15 @@ impl<T> TopicMap<T> {
             sleep(LAG_PAUSE).await;
         }
         hub.refresh_wall_clock();
-        match hub.with(|core, now| core.write_map(self.topic.name(), key, value, now)) {
-            Ok(id) => Ok(Receipt::new(id, Arc::clone(hub))),
-            Err(MapRefused::Full(usage)) => Err(MapError::Full { reason: usage.to_string() }),
-            Err(MapRefused::Topic(Refused::Stopped)) => Err(MapError::NotReady),
-            Err(MapRefused::Topic(refused)) => Err(MapError::Topic(refused.into())),
-        }
+        let id =
+            hub.with(|core, now| CurrentCall::write_map(core, self.topic.name(), key, value, now))?;
+        CurrentCall::note_emit(Reach::AllPeers);
+        hub.secure(Reach::AllPeers).await.map_err(|not_safe| MapError::Topic(not_safe.into()))?;
+        let hub = Arc::clone(hub);
+        Ok(match id {
+            Some(id) => Receipt::new(id, hub),
+            None => Receipt::of_dry_run(hub),
+        })
     }
 }
 
@@ -212,8 +226,11 @@ pub enum MapError {
     /// The value cannot be written as JSON and read again, as NaN cannot. Trying again does not help.
     #[error(transparent)]
     Json(#[from] JsonError),
-    /// This node sees too few members of its cluster, or has not caught up with it within 10 s. Another node may answer,
-    /// and so may this one later. A call whose handler returns this runs again on a node that is ready.
+    /// The node has no store, and the application has not chosen memory. Trying again does not help.
+    #[error("{NO_STORE}")]
+    NoStore,
+    /// This node sees too few members of its cluster, has not caught up with it within 10 s, or cannot write to its store.
+    /// Another node may answer, and so may this one later. A call whose handler returns this runs again on a node that is ready.
     #[error("{}", PublishError::NotReady)]
     NotReady,
     /// A stored value has another type, perhaps that of an earlier release of the application.
@@ -237,6 +254,16 @@ impl From<NotReady> for MapError {
     }
 }
 
+impl From<MapRefused> for MapError {
+    fn from(refused: MapRefused) -> Self {
+        match refused {
+            MapRefused::Full(usage) => Self::Full { reason: usage.to_string() },
+            MapRefused::Topic(Refused::Stopped) => Self::NotReady,
+            MapRefused::Topic(refused) => Self::Topic(refused.into()),
+        }
+    }
+}
+
 impl MapError {
     /// Returns what a handler's client learns of this error, unless it is an internal one.
     pub(crate) fn for_client(&self) -> Option<HandlerError> {
@@ -251,7 +278,7 @@ impl MapError {
             }
             Self::NotReady => Some(PublishError::NotReady.into()),
             Self::Topic(refused) => Some(refused.clone().into()),
-            Self::Json(_) | Self::Value { .. } => None,
+            Self::Json(_) | Self::NoStore | Self::Value { .. } => None,
         }
     }
 }

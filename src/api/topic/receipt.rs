@@ -10,7 +10,7 @@ use thiserror::Error;
 use crate::{
     hub::Hub,
     id::{MessageId, Seq},
-    proto::{Core, Ending, Fate, Level, Verdict, WatchKey},
+    proto::{Ending, Fate, Level, Verdict},
 };
 
 /// A handle to a published message, which reports what becomes of it. Cheap to clone.
@@ -51,30 +51,17 @@ impl Receipt {
     ///
     /// Dropping the future changes nothing.
     pub async fn stored(&self, nodes: usize) -> Stored {
-        self.await_copies(nodes, |core| core.watch_stored(self.id, nodes)).await
-    }
-
-    /// Does the same, but waits for a peer that is catching up only as long as a push would.
-    pub(crate) async fn stored_as_push(&self, nodes: usize) -> Stored {
-        self.await_copies(nodes, |core| core.watch_stored_as_push(self.id, nodes)).await
-    }
-
-    async fn await_copies(
-        &self,
-        nodes: usize,
-        watch: impl FnOnce(&mut Core) -> WatchKey,
-    ) -> Stored {
         if self.is_of_dry_run() {
             return Stored { nodes: 0, short: false, level: Level::Local };
         }
-        let verdict = self.hub.watch(watch).await;
+        let verdict = self.hub.watch(|core| core.watch_stored(self.id, nodes)).await;
         let (now, is_on_disk) =
             self.hub.with(|core, _| (core.stored_on(self.id), core.is_on_disk(self.id)));
         let (others, short) = match verdict {
             Some(Verdict::Stored { nodes, short, .. }) => (nodes, short),
             _ => (now, now < nodes), // The node has ended.
         };
-        Stored { nodes: others, short, level: level(others, is_on_disk) }
+        Stored { nodes: others, short, level: Level::of(others, is_on_disk) }
     }
 
     /// Waits until the message, which this node published, is on this node's disk. Then it survives even
@@ -128,7 +115,7 @@ impl Receipt {
     pub fn report(&self) -> MessageReport {
         self.hub.with(|core, _| {
             let nodes = core.stored_on(self.id);
-            let level = level(nodes, core.is_on_disk(self.id));
+            let level = Level::of(nodes, core.is_on_disk(self.id));
             MessageReport { nodes, level, fate: core.view().fate(self.id) }
         })
     }
@@ -165,14 +152,6 @@ pub struct MessageReport {
     pub level: Level,
     /// What became of the message on this node.
     pub fate: Fate,
-}
-
-fn level(nodes: usize, is_on_disk: bool) -> Level {
-    match nodes {
-        _ if is_on_disk => Level::Disk,
-        0 => Level::Local,
-        _ => Level::Replicated,
-    }
 }
 
 /// The error of [`Receipt::durable`]: this node has no store, its store has failed, or another node

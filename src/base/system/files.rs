@@ -58,9 +58,12 @@ mod unix {
         OpenOptions::new().read(true).custom_flags(flags as i32).open(path)
     }
 
-    /// Waits until the entries of a directory are on the disk.
+    /// Waits until the entries of a directory are on the disk. Some file systems have no such call, and say so by `EINVAL`.
     pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        match File::open(path)?.sync_all() {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+            synced => synced,
+        }
     }
 
     /// Returns whether an open file has lost its name, so that what is written to it is lost.

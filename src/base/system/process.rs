@@ -17,11 +17,11 @@ impl StopSignals {
         Self::try_listen().expect("a process may handle these signals")
     }
 
-    /// Waits for the next signal.
-    pub(crate) async fn next(&mut self) {
+    /// Waits for the next signal. Returns the exit code by which a shell reports a process that it has ended.
+    pub(crate) async fn next(&mut self) -> i32 {
         tokio::select! {
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => 143,
+            _ = self.interrupt.recv() => 130,
         }
     }
 }

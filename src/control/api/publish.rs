@@ -30,13 +30,13 @@ use crate::{
     base::clock,
     control::{endpoint::routes, problem::Problem, publisher::Publisher, state::SharedState},
     hub::{Hub, Incident},
-    id::{MessageId, Principal, PushKey, Seq},
+    id::{Principal, PushKey},
     message::{
         Message, TraceContext,
         event::{NAME_RULE, is_valid_name},
     },
     node::Node,
-    proto::{Act, Core, Durability, Level, wire::MAX_MESSAGE_BYTES},
+    proto::{Act, Core, Level, Reach, wire::MAX_MESSAGE_BYTES},
     server::{ReceiveError, UploadPool, receive},
 };
 
@@ -123,7 +123,7 @@ async fn publish(
         }
     }
 
-    let Ok(Some(level)) = timeout(STORE_TIMEOUT, wait_until_stored(node, &hub)).await else {
+    let Ok(Some(level)) = timeout(STORE_TIMEOUT, wait_until_stored(&hub)).await else {
         let why = "the messages may be delivered, but are not stored safely";
         return Err(give_up(why).after_publishing(ids.len()));
     };
@@ -341,30 +341,16 @@ fn parse_batch(
     Ok(batch)
 }
 
-/// Waits until everything in this node's journal so far is stored as the node's durability setting asks, or as well as
-/// is possible now. Returns the level reached. Returns `None` if that falls short while the setting is strict or the
-/// node is stopping: the backend must then try again.
-///
-/// The journal's end also covers a repeated message that another node has published first, because the core has then
-/// made this journal depend on that message.
-pub(super) async fn wait_until_stored(node: &Node, hub: &Hub) -> Option<Level> {
-    let (durability, end) =
-        hub.read(|core| (core.limits().durability, core.replica().applied().get(hub.id())));
-    let Some(last) = end.get().checked_sub(1) else { return Some(Level::Local) };
-    let receipt = node.receipt(MessageId::new(hub.id(), Seq::new(last)));
-    let (on_disk, stored) = tokio::join!(
-        async { durability == Durability::Disk && receipt.durable().await.is_ok() },
-        receipt.stored_as_push(durability.peers()),
-    );
-    let has_too_few_copies = stored.short;
-    let is_below_durability = has_too_few_copies || (durability == Durability::Disk && !on_disk);
-    // A node that ends stops waiting, and takes its copy with it.
-    let is_ending = !hub.may(Act::Stay) || hub.tasks().is_cancelled();
-    let is_strict = matches!(durability, Durability::Strict(_));
-    if is_below_durability && (is_ending || is_strict) || !hub.may(Act::Acknowledge) {
-        return None;
-    }
-    Some(if on_disk { Level::Disk } else { stored.level })
+/// Waits until this node's operations so far are safe, and returns the level that they have reached. Returns `None` if
+/// the backend must try again.
+pub(super) async fn wait_until_stored(hub: &Hub) -> Option<Level> {
+    let demand = hub.read(|core| core.demand(Reach::Copies));
+    hub.until_met(demand).await.ok()?;
+    let ((level, _), durability) =
+        hub.read(|core| (core.level_before(demand.until), core.limits().durability));
+    // A node that is about to end takes the only copy with it.
+    let is_doomed = level == Level::Local && durability.peers() > 0 && !hub.may(Act::Stay);
+    (!is_doomed).then_some(level)
 }
 
 fn unavailable(why: &str) -> Problem {

@@ -66,7 +66,7 @@ async fn remove(
     }
     let topic = node.topic(&topic).map_err(Problem::invalid)?;
     let removing = topic.remove_person(&user, close(reason, "you were removed"));
-    let result = run_removal(&node, scope.as_deref(), &topic, removing).await;
+    let result = run_removal(scope.as_deref(), &topic, removing).await;
     match operator {
         Some(operator) => {
             operator.record("remove a user", &format!("{user} {}", topic.name()), None, result)
@@ -94,7 +94,7 @@ async fn sign_out(
     let cluster = node.cluster();
     let inbox = cluster.user(user.as_str()).topic().clone();
     let closing = cluster.close_sessions(&user, close(reason, "you were signed out"));
-    let result = run_removal(&node, scope.as_deref(), &inbox, closing).await;
+    let result = run_removal(scope.as_deref(), &inbox, closing).await;
     match operator {
         Some(operator) => operator.record("sign a user out", user.as_str(), None, result),
         None => result,
@@ -118,7 +118,7 @@ async fn recheck(
     let Recheck { user } = parse_json_object(&body)?;
     let name: Principal = parse(&user)?;
     let user = node.cluster().user(name.as_str());
-    let result = run_removal(&node, scope.as_deref(), user.topic(), user.recheck()).await;
+    let result = run_removal(scope.as_deref(), user.topic(), user.recheck()).await;
     match operator {
         Some(operator) => operator.record("recheck a user", name.as_str(), None, result),
         None => result,
@@ -127,7 +127,6 @@ async fn recheck(
 
 /// Checks the token's `scope` for `topic`, runs the removal, and waits until it is stored. An operator has no `scope`.
 async fn run_removal(
-    node: &Node,
     scope: Option<&Arc<Scope>>,
     topic: &Topic,
     removing: impl Future<Output = Result<(), DismissError>>,
@@ -135,8 +134,8 @@ async fn run_removal(
     check_scope(scope, topic)?;
     check_ready(&topic.hub).map_err(|why| unavailable(&why))?;
     let deadline = clock::now() + STORE_TIMEOUT;
-    removing.await.map_err(|_| unavailable("this node is shutting down"))?;
-    match timeout_at(deadline.into(), wait_until_stored(node, &topic.hub)).await {
+    removing.await.map_err(|error| unavailable(&error.to_string()))?;
+    match timeout_at(deadline.into(), wait_until_stored(&topic.hub)).await {
         Ok(Some(level)) => Ok(Json(RemovalReceipt { level: level.to_string() })),
         _ => Err(unavailable("the removal may take effect, but is not stored safely")),
     }

@@ -339,7 +339,9 @@ impl From<PublishError> for Problem {
     fn from(err: PublishError) -> Self {
         let status = match err {
             PublishError::SessionOver => StatusCode::NOT_FOUND,
-            PublishError::NotReady | PublishError::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
+            PublishError::NotReady | PublishError::NotSafe | PublishError::ShuttingDown => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             PublishError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             PublishError::Filtered { .. }
             | PublishError::TooManyTopics

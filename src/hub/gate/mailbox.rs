@@ -7,7 +7,7 @@ use std::{
 
 use super::{AccessPermit, Cause, Denial, RefusedClient, WriteAccess};
 use crate::{
-    hub::{AnswerSlot, Call, Hub, IsIdle, Mailbox, MailboxFull, mailbox::HandlerCall},
+    hub::{AnswerSlot, Call, Hub, IsIdle, Mailbox, MailboxFull, NotSafe, mailbox::HandlerCall},
     id::SessionId,
     message::{Message, Refusal, refusal::code},
     proto::Close,
@@ -136,15 +136,15 @@ impl<C: HandlerCall> GatedMailbox<C> {
 }
 
 impl GatedMailbox {
-    /// Passes a call to the handler and waits for it, as [`ask`](Self::ask) does. Returns the handler's answer as JSON
-    /// if the call is a message to the handler of an `App`'s channel, and `None` for any other call.
+    /// Passes a call to the handler and waits for it, as [`ask`](Self::ask) does, and until its work is safe. Returns the
+    /// handler's answer as JSON if the call is a message to the handler of an `App`'s channel, and `None` for any other call.
     pub(crate) async fn ask_for_answer(
         &self,
         hub: &Hub,
         permit: &AccessPermit,
         call: Call,
     ) -> Result<Option<Message>, Close> {
-        if permit.allowed.is_none() || call.is_channel_envelope() {
+        if call.is_channel_envelope() {
             return self.ask(call).await.map(|()| None);
         }
         let Call::Message(message) = call else { return self.ask(call).await.map(|()| None) };
@@ -153,13 +153,17 @@ impl GatedMailbox {
         let answer = AnswerSlot::default();
         let _waiting = answer.unwanted.clone().drop_guard();
         self.ask(Call::Asked(message, answer.clone())).await?;
+        let answer = answer.get(hub).await.map_err(|NotSafe| {
+            Refusal::temporary("the call has run, but its node has stopped before that was safe")
+                .with_code(code::UNAVAILABLE)
+        })?;
         // The answer may have what was written after the user's removal. The client's next try passes the guard again.
         if is_query && !permit.validity(hub).is_valid() {
             return Err(Refusal::temporary("the user's access has changed")
                 .with_code(code::UNAVAILABLE)
                 .into());
         }
-        Ok(Some(answer.get()))
+        Ok(permit.allowed.is_some().then_some(answer))
     }
 }
 

@@ -15,10 +15,10 @@ use super::{
     sql::{array, quote},
 };
 use crate::{
-    api::session::ClusterHandle,
     base::clock,
     hub::{Hub, Incident},
     id::MessageId,
+    proto::Reach,
 };
 
 const CLEAN_EVERY: Duration = Duration::from_secs(1);
@@ -40,7 +40,6 @@ const SETTINGS: &str = "SET LOCAL statement_timeout = '60s'; SET LOCAL synchrono
 pub(super) struct Chores<'a> {
     pub(super) database: &'a Database,
     pub(super) outbox: &'a Mutex<Outbox>,
-    pub(super) cluster: &'a ClusterHandle,
     pub(super) hub: &'a Hub,
 }
 
@@ -79,11 +78,11 @@ impl Chores<'_> {
         Ok(())
     }
 
-    /// Deletes old calls, and the rows whose messages would survive this node. Returns how many rows those were.
+    /// Deletes old calls, and the rows whose messages are safe. Returns how many rows those were.
     async fn clean(&self) -> sqlx::Result<usize> {
         let mut rows = Vec::from_iter(self.outbox.lock().due(clock::now()).take(CLEAN_ROWS));
-        let is_alone = self.cluster.members().with_unannounced().members().len() == 1;
-        let is_unsafe = |id| !is_alone && self.hub.read(|core| core.stored_on(id) == 0);
+        let safe_until = self.hub.read(|core| core.safe_until(Reach::Copies));
+        let is_unsafe = |id: MessageId| id.seq >= safe_until;
         if let Some(at) = rows.iter().position(|row| self.own_message(row).is_some_and(is_unsafe)) {
             rows.truncate(at);
         }

@@ -82,9 +82,9 @@ impl Relay {
 
     /// Publishes until reading fails. Another node may still be able to.
     pub(crate) async fn run(&self) {
-        let Self { database, cluster, outbox, .. } = self;
+        let Self { database, outbox, .. } = self;
         let _active = database.status.activate(clock::now());
-        let chores = Chores { database, outbox, cluster, hub: self.hub() };
+        let chores = Chores { database, outbox, hub: self.hub() };
         info!("this node relays the events of PostgreSQL");
         let error = tokio::select! {
             biased;

@@ -61,6 +61,8 @@ const SETTINGS: &[[&str; 4]] = &[
     ["node", "role", "Role", "none"],
     ["node", "tag", "Tags", "none"],
     ["node", "store", "Store", "none"],
+    ["node", "memory_only", "Maps without a store", "off"],
+    ["node", "accept_loss", "Accepted loss", "none"],
     ["node", "memory_bytes", "Memory budget", "none"],
     ["node", "keys", "Keys of published messages", "none"],
     ["node", "raise_open_files", "Raise the limit of open files", "off"],
@@ -147,7 +149,9 @@ impl Builder {
         shown.set("cookie_domain", &self.cookies.domain);
         let stream_retention = self.retention.stream_retention.unwrap_or(KEPT.kept_for);
         shown.add("streams_kept_for", format!("{stream_retention:?}"));
-        shown.set("store", self.store.iter().map(|path| path.display()));
+        shown.set("store", self.storage.path.iter().map(|path| path.display()));
+        shown.set("accept_loss", &self.storage.accepted_loss);
+        shown.set("memory_only", self.storage.is_memory_enough.then_some("on"));
         let FlightLimits { sessions, deliveries } = self.core.flight;
         shown.add("flight_recorder", format!("{sessions} session events, {deliveries} deliveries"));
         let reloads = self.hooks.reload.is_some();

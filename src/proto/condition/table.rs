@@ -30,6 +30,8 @@ pub enum Impediment {
     Behind,
     /// Its peers have the database, and it does not.
     NoDatabase,
+    /// Its store has failed or is damaged.
+    NoStore,
     /// It has fewer peers than [`Durability::Strict`](crate::Durability::Strict) demands.
     NoCopies,
     /// Its peers remember too many nodes, and ignore its operations.
@@ -102,6 +104,48 @@ pub enum Act {
     TakeSeat,
 }
 
+/// What a node may not do while it sees too few members.
+const WITHOUT_MAJORITY: &[Act] = {
+    use Act::*;
+    &[
+        Ready,
+        Admit,
+        Serve,
+        Post,
+        Acknowledge,
+        Run,
+        Request,
+        Read,
+        Write,
+        TakeJob,
+        KeepJob,
+        Fire,
+        Adopt,
+        Expire,
+        TakeSeat,
+    ]
+};
+
+/// What a node may not do while its store does not work. It still has all data, and its seat.
+const WITHOUT_STORE: &[Act] = {
+    use Act::*;
+    &[
+        Ready,
+        Admit,
+        Serve,
+        Post,
+        Acknowledge,
+        Run,
+        Request,
+        Write,
+        TakeJob,
+        KeepJob,
+        Fire,
+        Adopt,
+        Expire,
+    ]
+};
+
 /// What an impediment does to the acts of its node.
 #[derive(Clone, Copy, Debug)]
 struct Row {
@@ -111,7 +155,7 @@ struct Row {
 
 impl Impediment {
     /// All impediments. Of several that block an act, the first is the reason.
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 22] = [
         Self::Leaving,
         Self::Stopping,
         Self::Closing,
@@ -123,6 +167,7 @@ impl Impediment {
         Self::NoSeat,
         Self::Behind,
         Self::NoDatabase,
+        Self::NoStore,
         Self::NoCopies,
         Self::Ignored,
         Self::Returning,
@@ -163,23 +208,7 @@ impl Impediment {
                 blocks: &[Ready, Admit, Serve, Post, TakeJob, KeepJob, Fire, Adopt],
                 yields: &[Own],
             },
-            Self::Minority | Self::TooFew => blocks(&[
-                Ready,
-                Admit,
-                Serve,
-                Post,
-                Acknowledge,
-                Run,
-                Request,
-                Read,
-                Write,
-                TakeJob,
-                KeepJob,
-                Fire,
-                Adopt,
-                Expire,
-                TakeSeat,
-            ]),
+            Self::Minority | Self::TooFew => blocks(WITHOUT_MAJORITY),
             Self::Behind => {
                 Row { blocks: &[Ready, Admit, Serve, Post, Read], yields: &[TakeJob, Fire, Adopt] }
             }
@@ -187,6 +216,7 @@ impl Impediment {
                 blocks: &[Ready, Admit, Serve, Post],
                 yields: &[TakeJob, KeepJob, Adopt, Own],
             },
+            Self::NoStore => Row { blocks: WITHOUT_STORE, yields: &[Own] },
             Self::NoCopies => blocks(&[Ready, Post, Acknowledge]),
             Self::Ignored => Row { blocks: &[Ready, Post], yields: &[TakeJob, Fire, Adopt] },
             Self::Returning => blocks(&[Ready, Trust, Read, TakeJob, RunJob, Fire, Adopt]),
@@ -212,6 +242,7 @@ impl Impediment {
             Self::TooFew => Some("minimum"),
             Self::Behind => Some("behind"),
             Self::NoDatabase => Some("database"),
+            Self::NoStore => Some("store"),
             Self::Ignored => Some("ignored"),
             Self::Returning => Some("returning"),
             Self::WrongClock => Some("clock"),
@@ -246,6 +277,7 @@ impl fmt::Display for Impediment {
             Self::NoDatabase => {
                 "other nodes reach the database, and this one cannot, or only slowly"
             }
+            Self::NoStore => "this node cannot write to its store",
             Self::NoCopies => "this node has too few peers for its durability",
             Self::Ignored => "the other nodes ignore this one: see their warning `origins`",
             Self::Returning | Self::Waking => {

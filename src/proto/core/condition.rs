@@ -106,6 +106,7 @@ impl Core {
     pub(super) fn refresh_condition(&mut self, now: Instant) {
         let around = Surroundings {
             peers: &self.peers,
+            disk: &self.disk,
             replica: &self.replica,
             members: &self.members,
             duties: &self.duties,
@@ -140,7 +141,7 @@ impl Core {
         if is_regained(Act::Adopt) {
             self.orphans.search(None, now);
         }
-        self.acknowledge_pushes(now);
+        self.advance_safe_point(now);
         if before.without(Impediment::InDoubt) != after.without(Impediment::InDoubt) {
             self.check_exclusives(now);
             self.subscriptions.wake_all();

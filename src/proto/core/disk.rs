@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::Core;
 use crate::{
-    id::{MessageId, PushKey, Seq, SessionId},
+    id::{MessageId, Seq},
     proto::{
-        Durability, Position, Recorded, Work,
+        Position, Recorded, Work,
         condition::sync_state::Awaited,
         progress::Report,
         replication::disk::Disk,
@@ -32,6 +32,10 @@ impl Core {
     pub fn load(&mut self, frame: Frame, now: Instant) -> bool {
         match frame {
             Frame::Operation { id, op, encoded } => {
+                // A node's first journal repeats what it did before its first checkpoint.
+                if self.replica.applied().covers(id) {
+                    return true;
+                }
                 self.replica.recall(id.origin); // Its retirement, if there was one, came too early.
                 let is_next =
                     self.replica.has_room_for(id.origin) && self.try_apply_next(id, op, now);
@@ -93,6 +97,25 @@ impl Core {
         let uptime = std::mem::take(&mut self.disk.uptime);
         self.disk = Disk::new();
         self.disk.uptime = uptime;
+        self.refresh_safe_point();
+    }
+
+    /// Gives all readers a gap, because a part of the store is lost, and no peer has it.
+    pub fn accept_loss(&mut self, now: Instant) {
+        let topics = self.replica.topics().iter().map(|(_, topic)| &topic.name);
+        for topic in Vec::from_iter(topics.filter(|name| !name.is_private()).cloned()) {
+            let _ = self.publish_gap(&topic, &self.id.to_string(), now); // A closed topic has no readers.
+        }
+    }
+
+    /// Notes that the store's files do not lead up to this node's state, because one of them is damaged.
+    pub fn handle_damage(&mut self) {
+        self.disk.note_unrecorded_change();
+    }
+
+    /// Returns whether a linked peer has known the cluster before it met this node, and so can replace a damaged store.
+    pub fn has_older_peer(&self) -> bool {
+        self.peers.iter().any(|(_, peer)| peer.linked && peer.has_known_others)
     }
 
     /// Returns what must be stored next, if there is anything.
@@ -107,22 +130,27 @@ impl Core {
     /// Notes that the records of a `Work` batch, and all earlier ones, are on the disk.
     pub fn handle_stored(&mut self, up_to: Recorded, now: Instant) {
         self.disk.handle_stored(up_to);
-        self.handle_disk_changed(now);
+        self.handle_disk_progress(now);
     }
 
     /// Notes that the checkpoint of a `Work` batch is on the disk, and has this many bytes.
     pub fn handle_checkpointed(&mut self, bytes: u64, now: Instant) {
-        self.disk.handle_checkpointed(bytes);
+        self.disk.handle_checkpointed(bytes, now);
         // A checkpoint has no time of day, from which its keys could age.
         self.record_time(Duration::ZERO, now);
         self.handle_disk_changed(now);
     }
 
-    /// Updates watches and push acknowledgements after the disk has stored more or has failed.
+    /// Stops or resumes this node's work, after the disk may have failed or recovered.
     fn handle_disk_changed(&mut self, now: Instant) {
+        self.refresh_condition(now);
+        self.handle_disk_progress(now);
+    }
+
+    fn handle_disk_progress(&mut self, now: Instant) {
         self.queues.note_news();
         self.watches.handle_disk(&self.disk);
-        self.acknowledge_pushes(now);
+        self.advance_safe_point(now);
     }
 
     /// Handles a failure of the disk. Nothing more is stored there, and nothing counts as stored there, until
@@ -132,14 +160,13 @@ impl Core {
         self.handle_disk_changed(now);
     }
 
-    /// Notes whether a write takes too long. Meanwhile, no push or watch waits for the disk.
+    /// Notes whether a write takes too long. Meanwhile, the disk counts as failed.
     pub fn set_disk_stalled(&mut self, is_stalled: bool, now: Instant) {
         self.disk.set_stalled(is_stalled);
         self.handle_disk_changed(now);
     }
 
-    /// Retries a failed disk. The disk counts as working once it has stored a checkpoint. Until then, no push or
-    /// watch waits for it.
+    /// Retries a failed disk. The disk counts as working once it has stored a checkpoint.
     pub fn retry_disk(&mut self) {
         self.disk.retry();
     }
@@ -152,19 +179,9 @@ impl Core {
     }
 
     /// Returns the end of the part of this node's journal that is on its disk. Returns `None` if there is no
-    /// disk, or if it has failed and does not work again. Nothing may wait for the disk then.
+    /// disk, or if it has failed and does not work again.
     pub fn durable(&self) -> Option<Seq> {
         self.disk.durable()
-    }
-
-    /// Returns whether a push that this node has accepted must still reach its disk. Its handler waits for that, because
-    /// an answer tells the client more than an acknowledgement does.
-    pub(crate) fn awaits_disk(&self, session: SessionId, key: &PushKey) -> bool {
-        let is_unsaved = |id: MessageId| {
-            id.origin == self.id && self.disk.durable().is_some_and(|until| until <= id.seq)
-        };
-        self.limits.durability == Durability::Disk
-            && self.replica.open_push(session, key).is_some_and(|push| is_unsaved(push.id))
     }
 
     /// Returns whether [`poll_work`](Self::poll_work) has something.
@@ -244,7 +261,7 @@ impl Core {
 mod tests {
     use super::*;
     use crate::{
-        id::{NodeId, TopicName},
+        id::{NodeId, PushKey, SessionId, TopicName},
         message::Message,
         proto::{
             Budget, CoreLimits, Detachment, Holder, Level, Op, Presence, Push, Recipients,
@@ -260,6 +277,8 @@ mod tests {
     struct Disk {
         checkpoint: Vec<Encoded>,
         records: Vec<Encoded>,
+        /// The checkpoint before, and its records.
+        older: Vec<Encoded>,
         /// The time of day at which it is loaded, as the time since 1970.
         loaded_at: Duration,
     }
@@ -271,7 +290,8 @@ mod tests {
                 self.records.extend(work.records);
                 core.handle_stored(work.up_to, now);
                 if let Some(parts) = work.checkpoint {
-                    (self.checkpoint, self.records) = (parts.collect(), Vec::new());
+                    self.older = std::mem::replace(&mut self.checkpoint, parts.collect());
+                    self.older.append(&mut self.records);
                     core.handle_checkpointed(1, now);
                 }
             }
@@ -302,27 +322,6 @@ mod tests {
 
     fn topic() -> TopicName {
         TopicName::parse("/a").unwrap()
-    }
-
-    #[test]
-    fn a_call_waits_only_for_a_required_disk_that_works() {
-        for durability in [Durability::Disk, Durability::Local] {
-            let limits = CoreLimits { durability, ..CoreLimits::default() };
-            let (mut core, now) = (Core::new(NodeId::from_bits(1), limits), start());
-            core.handle_disk();
-            let attachment = core.attach(None, SESSION, "/a", &Holder::default(), now).key;
-            for (key, has_failed) in [("a:1", false), ("a:2", true)] {
-                let key: PushKey = key.parse().unwrap();
-                assert_eq!(core.push(attachment, &key, &"m".into(), now), Push::Accepted);
-                assert_eq!(core.awaits_disk(SESSION, &key), durability == Durability::Disk);
-                if has_failed {
-                    core.handle_disk_failed(now);
-                } else {
-                    Disk::default().store(&mut core, now);
-                }
-                assert!(!core.awaits_disk(SESSION, &key));
-            }
-        }
     }
 
     fn publish(core: &mut Core, text: &str, now: Instant) -> MessageId {
@@ -402,8 +401,8 @@ mod tests {
     fn a_disk_that_works_again_gets_everything_that_it_missed() {
         let (now, mut disk) = (start(), Disk::default());
         let mut core = node(&mut disk, now);
-        core.handle_disk_failed(now);
         let missed = publish(&mut core, "missed", now);
+        core.handle_disk_failed(now);
         assert!(!core.has_work() && core.is_stored(), "nothing is sent to it or waits for it");
         core.retry_disk();
         assert_eq!(core.durable(), None, "it may fail again");
@@ -416,7 +415,6 @@ mod tests {
     fn a_push_that_another_node_accepted_is_acknowledged_once_it_is_on_this_disk() {
         let (now, mut disk) = (start(), Disk::default());
         let mut core = node(&mut disk, now);
-        core.limits.durability = Durability::Disk;
         let attachment = core.attachment_of(SESSION).unwrap();
         let (peer, key): (_, PushKey) = (NodeId::from_bits(9), "any".parse().unwrap());
         let (id, message) = (MessageId::new(peer, Seq::FIRST), Message::text("m"));
@@ -445,7 +443,6 @@ mod tests {
     fn a_push_on_disk_is_acknowledged_once_a_peer_has_it_or_the_wait_for_peers_times_out() {
         let (now, mut disk) = (start(), Disk::default());
         let mut core = node(&mut disk, now);
-        core.limits.durability = Durability::Disk;
         let (peer, attachment) = (NodeId::from_bits(9), core.attachment_of(SESSION).unwrap());
         core.handle_link_up(peer, Position::new(), now);
         let mut push = |core: &mut Core, key: &str, now| {
@@ -495,6 +492,32 @@ mod tests {
         let mut core = disk.load(2, now);
         sweep(&mut core, now, now + Duration::from_secs(10));
         assert_eq!(core.replica().session(SESSION).unwrap().claim.node, core.id());
+    }
+
+    /// Method: the node runs for so long each day, and starts from its disk. That keeps two checkpoints, as a store does.
+    #[test]
+    fn a_removed_value_has_left_the_disk_within_a_day_of_running() {
+        const MINUTE: Duration = Duration::from_secs(60);
+        for minutes_a_day in [60, 600, 1_440] {
+            let (mut now, mut disk) = (start(), Disk::default());
+            let mut core = node(&mut disk, now);
+            for value in [Some(r#""secret""#), None] {
+                core.write_map(&topic(), "key", value, now).unwrap();
+            }
+            for minute in 1..=1_440 {
+                disk.store(&mut core, now);
+                if minute % minutes_a_day == 0 {
+                    core = disk.load(minute, now);
+                    core.handle_disk();
+                }
+                now += MINUTE;
+                core.handle_timeout(now);
+            }
+            let frames = disk.older.iter().chain(&disk.checkpoint).chain(&disk.records);
+            let has_secret =
+                |frame: &&Encoded| String::from_utf8_lossy(&frame.to_bytes()).contains("secret");
+            assert_eq!(frames.filter(has_secret).count(), 0, "{minutes_a_day} minutes a day");
+        }
     }
 
     #[test]

@@ -3,12 +3,15 @@
 //! An *inherited* call runs regardless. A lost node may have begun it, and the beginning of a run is not journaled. So
 //! its handler may have committed, and must still emit its events.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::{
     id::{PushKey, SessionId},
-    proto::{Core, OpenPush, PushQueue, wire::marks::CallMark},
+    proto::{AttachmentKey, Core, OpenPush, PushQueue, wire::marks::CallMark},
 };
+
+/// How long a client takes to resend its pushes, once its new node accepts them.
+const RESENT_WITHIN: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Makes sure that no further run of a call begins, unless it is inherited.
@@ -41,6 +44,36 @@ impl Core {
     pub fn is_inherited(&self, session: SessionId, key: &PushKey) -> bool {
         let push = self.replica.open_push(session, key);
         push.is_some_and(|push| push.possible_runners.is_any_lost(&self.peers.liveness))
+    }
+
+    /// Returns whether a lost node may have begun an open call, even if no other node has heard of that.
+    pub fn may_have_run(&self, session: SessionId, key: &PushKey) -> bool {
+        self.replica.open_push(session, key).is_some_and(|push| {
+            push.may_be_resent || push.possible_runners.is_any_lost(&self.peers.liveness)
+        })
+    }
+
+    /// Notes that a session's client has lost its node, and is about to resend the pushes that were not acknowledged.
+    pub(super) fn expect_resends(&mut self, session: SessionId, now: Instant) {
+        if let Some(attachment) = self.attachments.of_mut(session) {
+            attachment.resends_until = Some(now + RESENT_WITHIN);
+        }
+    }
+
+    /// Marks a push that this node has just accepted, if it may have died with the client's last node.
+    pub(super) fn note_if_resent(
+        &mut self,
+        attachment: AttachmentKey,
+        key: &PushKey,
+        now: Instant,
+    ) {
+        if let Some(attached) = self.attachments.get(attachment)
+            && attached.resends_until.is_some_and(|until| now < until)
+            && let Some(push) =
+                self.replica.inbox_mut(attached.session).and_then(|inbox| inbox.find_mut(key))
+        {
+            push.may_be_resent = true;
+        }
     }
 
     fn may_be_running(&self, session: SessionId, push: &OpenPush) -> bool {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::{Core, CoreEvent};
 use crate::{
     id::{Cause, SessionId, TopicName},
-    proto::{Batch, Budget, CloseReason, Entry, Op},
+    proto::{Batch, Budget, CloseReason, Demand, Entry, Op, Reach},
 };
 
 /// The budget for a session's final messages. It is more than a topic keeps by default.
@@ -37,6 +37,8 @@ impl Core {
             // The last owner's report would come too late. A repeated message is better than a lost one.
             fence.blocks_delivery = false;
         }
+        let held =
+            self.attachments.get_mut(key).and_then(|attached| attached.answers.release_all());
         let mut batch = Box::<Batch>::default();
         if self.replica.session(session).is_some_and(|record| record.ready) {
             for topic in self.replica.topics_of(session).to_vec() {
@@ -70,7 +72,9 @@ impl Core {
         }
         self.read_outcomes(key, &mut batch);
         if !batch.is_empty() {
-            self.queues.push(CoreEvent::LastWords { key, batch });
+            let of_pushes = (!batch.acknowledged.is_empty()).then(|| self.demand(Reach::Copies));
+            let demand = held.into_iter().chain(of_pushes).reduce(Demand::and);
+            self.queues.push(CoreEvent::LastWords { key, batch, demand });
         }
     }
 

@@ -1,15 +1,15 @@
-//! Publishes the events of a handler's run, except those that [repeat](crate::proto::pushing::repeats) an earlier run.
+//! Publishes the events and the writes of a handler's run, except those that [repeat](crate::proto::pushing::repeats) an earlier run.
 
 use std::time::Instant;
 
-use super::{Core, Refused};
+use super::{Core, MapRefused, Refused};
 use crate::{
-    id::{Cause, MessageId, TopicName},
+    id::{Cause, MessageId, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        Entry, Recipients,
+        Entry, Reach, Recipients, Time,
         pushing::repeats::{CallRecord, EarlierEvent, EarlierEvents, EventKind, HandlerRun},
-        wire::marks::OwnKey,
+        wire::{maps::EntryName, marks::OwnKey},
     },
 };
 
@@ -57,6 +57,112 @@ impl Core {
             run.has_new_gap = true;
         }
         Ok(id)
+    }
+
+    /// Makes a handler's write to a map, and returns its operation. Returns `None` if another node has finished the call.
+    ///
+    /// A write that repeats one of an earlier run changes nothing, and returns that one's operation. But if it has another
+    /// value, which cannot derive from the earlier one, it takes that one's place, unless a later write has.
+    ///
+    /// # Errors
+    ///
+    /// [`MapRefused`]: nothing changed.
+    pub(crate) fn write_map_in_run(
+        &mut self,
+        run: &mut HandlerRun,
+        topic: &TopicName,
+        key: &str,
+        value: Option<&str>,
+        now: Instant,
+    ) -> Result<Option<MessageId>, MapRefused> {
+        if !run.has_room() || !run.numbering.is_by_kind() {
+            return self.write_map(topic, key, value, now).map(Some);
+        }
+        let name = EntryName::new(topic, key);
+        let none = EarlierEvents::default();
+        let events = match &run.call {
+            CallRecord::Push { session, key } if self.is_handled_elsewhere(*session, key) => {
+                return Ok(None);
+            }
+            CallRecord::Push { session, key } => {
+                self.replica.open_push(*session, key).map_or(&none, |push| &push.events)
+            }
+            CallRecord::Local(events) => events,
+        };
+        let next_id = MessageId::new(self.id, self.replica.applied().get(self.id));
+        let write = EarlierEvent::of_write(next_id, &name, value.map(str::as_bytes));
+        let index = run.numbering.next(write.kind, events);
+        let id = match events.get(index).copied() {
+            Some(earlier)
+                if earlier.checksum == write.checksum
+                    || run.has_read(topic, key)
+                    || !self.replica.maps().is_last_write(&name, earlier.id) =>
+            {
+                self.follow_repeated(earlier.id, now);
+                earlier.id
+            }
+            _ => {
+                let time = self.prepare_write(&name, value, now)?;
+                match &mut run.call {
+                    CallRecord::Push { session, key } => {
+                        let cause = Cause::new(*session, key.clone(), index);
+                        let rank = self.time_of_contested_write(&cause, &name, now).unwrap_or(time);
+                        self.commit_write(name, value, rank, Some((cause, time)), now)
+                    }
+                    CallRecord::Local(events) => {
+                        let id = self.commit_write(name, value, time, None, now);
+                        events.replace(index, EarlierEvent { id, ..write });
+                        id
+                    }
+                }
+            }
+        };
+        let end = self.demand(Reach::AllPeers).until;
+        if let CallRecord::Push { session, .. } = run.call
+            && let Some(attachment) = self.attachments.of_mut(session)
+        {
+            attachment.answers.note_write(end);
+        }
+        Ok(Some(id))
+    }
+
+    /// Gives a channel a gap if a lost node may have run a call, and this node's run has emitted nothing. It may have
+    /// found its work done, while the events for that work have died with that node.
+    pub(crate) fn end_silent_run(
+        &mut self,
+        session: SessionId,
+        key: &PushKey,
+        channel: &TopicName,
+        now: Instant,
+    ) {
+        if self.may_have_run(session, key) {
+            let _ = self.publish_gap_to(channel, &Recipients::Everyone, now); // A closed topic has no readers.
+        }
+    }
+
+    /// Returns whether another node has finished a push that this one is still running.
+    fn is_handled_elsewhere(&self, session: SessionId, key: &PushKey) -> bool {
+        let is_closed_here =
+            self.replica.closed(session).is_some_and(|closed| closed.by.origin == self.id);
+        !self.replica.is_open_push(session, key) && !is_closed_here
+    }
+
+    /// Returns the time for a write of a push that a lost node may have run too. That node may have answered it, and have
+    /// made later writes since. So this one counts as made when the push arrived, and beats only what this node knows.
+    fn time_of_contested_write(
+        &self,
+        cause: &Cause,
+        name: &EntryName,
+        now: Instant,
+    ) -> Option<Time> {
+        let arrived_at = self.replica.open_push(cause.session, &cause.key)?.arrived_at;
+        let age = arrived_at.map(|at| now.saturating_duration_since(at));
+        let has_lost_peer = |age| self.peers.liveness.lost_within(age, now).next().is_some();
+        if !self.is_inherited(cause.session, &cause.key) && !age.is_some_and(has_lost_peer) {
+            return None;
+        }
+        let then = self.calendar.at(now).zip(age).map(|(today, age)| today.saturating_sub(age));
+        Some(self.replica.maps().earliest_time(name, then.unwrap_or_default(), self.id))
     }
 
     /// Returns whether a message may differ from the earlier one with its cause, or `None` if there is none.

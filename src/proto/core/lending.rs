@@ -18,9 +18,13 @@ use super::Core;
 use crate::proto::{AttachmentKey, LiveTopic, Loan, TopicKey};
 
 impl Core {
-    /// Returns the topic to which an attachment should be lent: the only one from which it has read lately.
+    /// Returns the topic to which an attachment should be lent: the only one from which it has read lately. That is
+    /// never its private topic, where a lent reader would pass the answers that are held.
     pub fn busy_topic(&self, key: AttachmentKey) -> Option<TopicKey> {
-        self.attachments.get(key)?.busy_topic()
+        let is_shared = |&topic: &_| {
+            self.replica.topics().try_get(topic).is_some_and(|open| !open.name.is_private())
+        };
+        self.attachments.get(key)?.busy_topic().filter(is_shared)
     }
 
     /// Lends an attachment's reader to a live topic, if it has read everything. The driver must

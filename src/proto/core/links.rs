@@ -10,7 +10,7 @@ use super::{Core, Lane};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
-        Op, Position, Stage,
+        Op, Position, Reach, Stage,
         condition::sync_state::Awaited,
         replication::{peers::Source, uptime::PRECISION},
         wire::{Encoded, Frame},
@@ -35,6 +35,7 @@ impl Core {
         self.subscriptions.handle_link(&have, &self.replica);
         self.reinstate_origins_in(&have);
         self.reinstate_origin(peer);
+        let has_known_others = have.iter().any(|(origin, _)| origin != peer && origin != self.id);
         self.replica.strip(&mut have); // Removes the retired nodes.
         self.audiences.departures.handle_link(peer, &have, &self.replica, now);
         // The peer may know that the messages which it is about to send are handled.
@@ -54,6 +55,7 @@ impl Core {
         }
         self.peers.handle_link_up(peer, have, self.replica.topics().keys(), now);
         if let Some(peer) = self.peers.get_mut(peer) {
+            peer.has_known_others = has_known_others;
             peer.had_operations_before_us =
                 *self.replica.known() == Position::new() && peer.have != Position::new();
             peer.own_backlog =
@@ -320,8 +322,8 @@ impl Core {
         match lane {
             Lane::Control => peer_state.control.drain(..).collect(),
             Lane::Progress => {
-                if self.confirmations.take_overdue(now) && self.pushes.has_unstored_pushes() {
-                    self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
+                if self.confirmations.take_overdue(now) && self.awaits_safety() {
+                    self.request_copies(Reach::Copies);
                 }
                 self.peers.send_due_batch(peer, now);
                 // During a restore, owners may be newer than the `as_of` of a report.
@@ -515,7 +517,7 @@ impl Core {
         if let Some(before) = self.peers.handle_have(peer, &have, &self.replica, now) {
             self.watches.handle_stored(&before, &have, &self.peers);
         }
-        self.acknowledge_pushes(now);
+        self.advance_safe_point(now);
         for name in std::mem::take(&mut self.exclusives.unanswered) {
             self.check_exclusive(&name, now);
         }

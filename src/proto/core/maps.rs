@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Core, Refused};
 use crate::{
-    id::{MessageId, SessionId, SortKey, TopicName},
+    id::{Cause, MessageId, SessionId, SortKey, TopicName},
     message::Message,
     proto::{
         Act, MapUsage, Op, Recipients, Time,
@@ -45,23 +45,47 @@ impl Core {
         now: Instant,
     ) -> Result<MessageId, MapRefused> {
         let name = EntryName::new(topic, key);
+        let time = self.prepare_write(&name, value, now)?;
+        let call = None;
+        Ok(self.commit_write(name, value, time, call, now))
+    }
+
+    /// Checks that a write has room, and returns its time.
+    pub(super) fn prepare_write(
+        &mut self,
+        name: &EntryName,
+        value: Option<&str>,
+        now: Instant,
+    ) -> Result<Time, MapRefused> {
+        let topic = name.topic();
         self.check(Act::Write).map_err(MapRefused::Topic)?;
         if let Some(value) = value {
             let bytes = value.len() + EVENT_BYTES;
             if bytes > MAX_MESSAGE_BYTES {
                 return Err(MapRefused::Topic(Refused::TooLarge { bytes }));
             }
-            if let Some(usage) = self.replica.maps().exceeded_by(&name, value) {
+            if let Some(usage) = self.replica.maps().exceeded_by(name, value) {
                 return Err(MapRefused::Full(usage));
             }
         }
         self.make_room_for(topic, now).map_err(MapRefused::Topic)?;
         // The event gets the same time, which must follow those of the topic's other messages.
         let earliest = self.next_time_in(topic, now).since_1970();
-        let number = WriteNumber::at(self.replica.maps().next_time(&name, earliest, self.id, now));
+        Ok(self.replica.maps().next_time(name, earliest, self.id, now))
+    }
+
+    pub(super) fn commit_write(
+        &mut self,
+        name: EntryName,
+        value: Option<&str>,
+        time: Time,
+        call: Option<(Cause, Time)>,
+        now: Instant,
+    ) -> MessageId {
+        let number = WriteNumber::at(time);
         let number = if value.is_some() { number } else { number.removal() };
         let value = value.map(|value| Bytes::copy_from_slice(value.as_bytes()));
-        Ok(self.commit(Op::MapWritten { name, number, value }, now))
+        self.commit(Op::MapWritten { name, number, value, call }, now)
     }
 
     /// Returns the sessions that are connected here, and whose clients may follow the map of `topic`.
@@ -105,7 +129,7 @@ impl Core {
 
     fn remove_again(&mut self, Write { name, number, .. }: &Write, now: Instant) {
         let number = number.repeated_removal();
-        self.commit(Op::MapWritten { name: name.clone(), number, value: None }, now);
+        self.commit(Op::MapWritten { name: name.clone(), number, value: None, call: None }, now);
         let event = name.event(None, SortKey::new(number.0, self.id));
         self.publish_notice(name.topic(), Recipients::Everyone, event.into(), now);
     }

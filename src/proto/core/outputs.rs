@@ -11,9 +11,9 @@ use crate::{
     id::{MessageId, NodeId, Principal, PushKey, SessionId, TopicName},
     message::Message,
     proto::{
-        AttachmentKey, AudienceKey, Batch, Close, CloseReason, Dismissal, Entry, Lane, NodeEvent,
-        PostKey, Posted, SessionRecord, SmallSet, SubscriptionKey, TopicKey, Verdict, WatchKey,
-        membership::events::EventQueue,
+        AttachmentKey, AudienceKey, Batch, Close, CloseReason, Demand, Dismissal, Entry, Lane,
+        NodeEvent, PostKey, Posted, SessionRecord, SmallSet, SubscriptionKey, TopicKey, Verdict,
+        WatchKey, membership::events::EventQueue,
     },
 };
 
@@ -212,6 +212,8 @@ pub enum CoreEvent {
         key: AttachmentKey,
         /// The messages.
         batch: Box<Batch>,
+        /// What must be safe before their answers and acknowledgements are written.
+        demand: Option<Demand>,
     },
     /// A push is open, and this node's handler must receive it after the pushes before it: see
     /// [`Core::begin_push`].

@@ -118,10 +118,8 @@ impl Core {
         // A push that another node has accepted may have been withdrawn, or come from an old store.
         let push = open.next()?;
         let is_new = push.id.origin == self.id && open.next().is_none();
-        let may_begin = is_new && !self.awaits_disk(session, &push.key);
         drop(open);
-        if !may_begin || self.waits.get(session).is_some() || self.held_topics(key).next().is_some()
-        {
+        if !is_new || self.waits.get(session).is_some() || self.held_topics(key).next().is_some() {
             return None;
         }
         self.outputs().events.pop_back();
@@ -345,6 +343,13 @@ impl Core {
     fn handle_fence_passed(&mut self, session: SessionId, fence: &Fence, now: Instant) {
         if fence.handed_over_by().is_none() && self.is_in_doubt(session, now) {
             self.waits.confirmed.insert(session);
+        }
+        let expects_resends =
+            self.attachments.of(session).is_some_and(|attached| attached.resends_until.is_some());
+        if expects_resends
+            || fence.last_owner.is_some_and(|node| self.peers.liveness.silent.contains(&node))
+        {
+            self.expect_resends(session, now); // No push was accepted until now.
         }
         if fence.handed_over_by().is_some() {
             self.attachments.note_parting(session, Parting::Whole);

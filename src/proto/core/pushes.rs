@@ -11,8 +11,8 @@ use crate::{
     id::{PushKey, SessionId},
     message::Message,
     proto::{
-        Act, CloseReason, Inbox, Op, PostKey, PushFacts, PushQueue, Recipients, Threshold,
-        pushing::pushes::UnacknowledgedPush,
+        Act, CloseReason, Inbox, Op, PostKey, PushFacts, PushQueue, Reach, Recipients, StoredPush,
+        Threshold, pushing::pushes::UnacknowledgedPush,
     },
 };
 
@@ -94,14 +94,14 @@ impl Core {
                 return Push::Later;
             }
             self.commit_acceptance(session, key, message, facts, now);
+            self.note_if_resent(attachment, key, now);
         } else {
             self.follow_acceptance(session, key, now);
         }
         self.release_resent_push(session, key, now);
         let next = self.replica.applied().get(self.id);
-        let recorded = is_duplicate.then(|| self.disk.recorded());
         let key = key.clone();
-        self.pushes.add(UnacknowledgedPush { next, recorded, attachment, post, key });
+        self.pushes.add(UnacknowledgedPush { next, attachment, post, key });
         let mut previous_push_at = None;
         if let Some(attached) = self.attachments.get_mut(attachment) {
             attached.unstored += 1;
@@ -109,9 +109,9 @@ impl Core {
                 attached.pushed_at.replace(now).filter(|_| post.is_none() && !is_duplicate);
         }
         if self.confirmations.must_request(previous_push_at, now) {
-            self.peers.await_copies(self.limits.durability.peers(), self.replica.applied());
+            self.request_copies(Reach::Copies);
         }
-        self.acknowledge_pushes(now);
+        self.acknowledge_safe_pushes();
         Push::Accepted
     }
 
@@ -261,33 +261,25 @@ impl Core {
     pub(super) fn handle_live_peers_changed(&mut self, may_return: bool, now: Instant) {
         let durability = self.limits.durability;
         let are_enough = self.peers.awaited_copies(durability) >= durability.peers();
-        self.pushes.handle_peers(are_enough, may_return, now);
+        self.safe.handle_peers(are_enough, may_return, now);
         self.refresh_condition(now);
-        self.acknowledge_pushes(now);
+        self.advance_safe_point(now);
     }
 
-    /// Acknowledges the pushes that have reached the configured durability.
-    ///
-    /// If this node may not acknowledge them, their clients are asked to reconnect instead.
-    pub(super) fn acknowledge_pushes(&mut self, now: Instant) {
-        if !self.pushes.has_unstored_pushes() {
-            return;
-        }
-        if !self.is_able_to(Act::Acknowledge) {
-            for UnacknowledgedPush { attachment, post, .. } in self.pushes.take_unstored() {
-                if let Some(post) = post {
-                    let acknowledgement = None;
-                    self.posts.finish_pending(post, acknowledgement, &mut self.peers);
-                }
-                self.ask_to_reconnect(attachment, now);
-            }
-        }
-        let (journal_end, durability) =
-            (self.replica.applied().get(self.id), self.limits.durability);
-        let durable_until =
-            self.pushes.durable_until(journal_end, durability, &self.peers, &self.disk, now);
-        while let Some(push) = self.pushes.pop_stored(durable_until, durability, &self.disk) {
+    pub(super) fn acknowledge_safe_pushes(&mut self) {
+        while let Some(push) = self.pushes.pop_safe(self.safe.until(Reach::Copies)) {
             self.acknowledge_push(push);
+        }
+    }
+
+    /// Asks the clients whose pushes are not safe to reconnect, and so to send them again.
+    pub(super) fn return_unsafe_pushes(&mut self, now: Instant) {
+        for UnacknowledgedPush { attachment, post, .. } in self.pushes.take_unstored() {
+            if let Some(post) = post {
+                let acknowledgement = None;
+                self.posts.finish_pending(post, acknowledgement, &mut self.peers);
+            }
+            self.ask_to_reconnect(attachment, now);
         }
     }
 
@@ -296,7 +288,8 @@ impl Core {
     /// the connection.
     pub(super) fn acknowledge_push(&mut self, push: UnacknowledgedPush) {
         let (key, post) = (push.attachment, push.post);
-        let mut acknowledgement = Some(push.acknowledgement(self.id, &self.peers, &self.disk));
+        let (level, nodes) = self.level_before(push.next);
+        let mut acknowledgement = Some(StoredPush { key: push.key, level, nodes });
         if let Some(post) = post {
             self.posts.finish_pending(post, acknowledgement.take(), &mut self.peers);
         }
@@ -312,7 +305,7 @@ impl Core {
     #[cfg(feature = "node")]
     pub(crate) fn is_stalled_by_catch_up(&self, now: Instant) -> bool {
         let needed = self.peers.awaited_copies(self.limits.durability);
-        self.pushes.has_unstored_pushes() && self.peers.able_to_store(&self.replica, now) < needed
+        self.awaits_safety() && self.peers.able_to_store(&self.replica, now) < needed
     }
 
     /// Returns the rules by which this node batches its requests for confirmations.
@@ -352,7 +345,7 @@ mod tests {
         core.handle_dead(old, now);
 
         assert!(core.pushes.has_unstored_pushes());
-        core.acknowledge_pushes(now + Duration::from_secs(2));
+        core.handle_timeout(now + Duration::from_secs(2));
         assert!(!core.pushes.has_unstored_pushes());
     }
 

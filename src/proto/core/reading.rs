@@ -326,19 +326,8 @@ impl Core {
         let usable = requested_id.and_then(|id| find(id).or_else(|| find(fresh_id)));
         let existing = usable.and_then(|session| self.replica.state_of(session.id));
         let resumed = existing.is_some();
-        let mut session_state = existing.unwrap_or_else(|| SessionState {
-            session: SessionRecord {
-                id: fresh_id,
-                claim: Stamp::new(Epoch::default(), self.id, Seq::FIRST),
-                presence: Presence::Attached,
-                ready: false,
-                path: path.into(),
-                holder: holder.clone(),
-            },
-            memberships: Vec::new(),
-            departed: Vec::new(),
-            attributes: Attributes::default(),
-        });
+        let mut session_state =
+            existing.unwrap_or_else(|| self.new_session(fresh_id, path, holder));
         if let (Some(existing), Some(presented)) =
             (&mut session_state.session.holder.principal, &holder.principal)
         {
@@ -350,6 +339,10 @@ impl Core {
         let is_last_owner_lost = self.peers.liveness.is_lost(last_owner);
         let was_gone =
             resumed && (is_last_owner_lost || session_state.session.presence != Presence::Attached);
+        let has_lost_node = match session_state.session.presence {
+            Presence::Attached => is_last_owner_lost,
+            presence => presence == Presence::Detached(Detachment::NodeDied),
+        };
         // The client may have given an old request up, and connected elsewhere.
         let is_request_stale =
             waited >= ConnectionClaim::OLD_AFTER || self.condition.sync.stale_until(now).is_some();
@@ -371,10 +364,31 @@ impl Core {
         for topic in self.replica.topics_of(session).to_vec() {
             self.attachments.follow(session, topic, self.replica.topics());
         }
+        if has_lost_node {
+            self.expect_resends(session, now);
+        }
         if resumed {
+            self.hold_earlier_answers(key, now);
             self.begin_takeover(session, claim, last_owner, now);
         }
         Attached { key, session, resumed, ready_due, was_gone }
+    }
+
+    /// Returns the state of a session that begins on this node.
+    fn new_session(&self, id: SessionId, path: &str, holder: &Holder) -> SessionState {
+        SessionState {
+            session: SessionRecord {
+                id,
+                claim: Stamp::new(Epoch::default(), self.id, Seq::FIRST),
+                presence: Presence::Attached,
+                ready: false,
+                path: path.into(),
+                holder: holder.clone(),
+            },
+            memberships: Vec::new(),
+            departed: Vec::new(),
+            attributes: Attributes::default(),
+        }
     }
 
     /// Resumes a session after `offset`, up to which its client has the messages of all topics. Returns false

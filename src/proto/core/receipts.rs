@@ -2,7 +2,7 @@
 
 use crate::{
     id::MessageId,
-    proto::{Core, WatchKey, pushing::watches::RequiredCopies},
+    proto::{Core, WatchKey},
 };
 
 impl Core {
@@ -13,18 +13,11 @@ impl Core {
 
     /// Watches a message until this many other live nodes have stored it, or all of them if there are fewer.
     pub fn watch_stored(&mut self, id: MessageId, nodes: usize) -> WatchKey {
-        self.watch_copies(id, RequiredCopies::Count(nodes))
-    }
-
-    /// Does the same, but waits for a peer that is catching up only as long as a push would.
-    #[cfg(feature = "node")]
-    pub(crate) fn watch_stored_as_push(&mut self, id: MessageId, nodes: usize) -> WatchKey {
-        use crate::proto::Durability::{Replicated, Strict};
-        let durability = match self.limits.durability {
-            Strict(_) => Strict(nodes),
-            _ => Replicated(nodes),
-        };
-        self.watch_copies(id, RequiredCopies::OfPush(durability))
+        let key = self.watches.watch_stored(id, nodes, &self.peers);
+        if id.origin == self.id && self.watches.awaits_nodes(key) {
+            self.peers.await_copies(nodes, self.replica.applied());
+        }
+        key
     }
 
     /// Watches a message until it is on this node's disk.
@@ -45,13 +38,5 @@ impl Core {
     /// Returns whether a message of this node's own journal is on its disk.
     pub fn is_on_disk(&self, id: MessageId) -> bool {
         id.origin == self.id && self.disk.has(id.seq)
-    }
-
-    fn watch_copies(&mut self, id: MessageId, copies: RequiredCopies) -> WatchKey {
-        let key = self.watches.watch_stored(id, copies, &self.peers);
-        if id.origin == self.id && self.watches.awaits_nodes(key) {
-            self.peers.await_copies(copies.wanted(), self.replica.applied());
-        }
-        key
     }
 }

@@ -133,7 +133,7 @@ impl Core {
             self.replica.handle_unknown_joins(&view, parts.values());
             if let Some(restoring) = self.replica.begin_restore(view, parts) {
                 self.large.clear_indexes();
-                self.disk.request_checkpoint(); // No journal has the snapshot's content, so a checkpoint is needed.
+                self.disk.note_unrecorded_change(); // No journal has the snapshot's content, so a checkpoint is needed.
                 self.restoring = Some(Restoration {
                     restoring,
                     due: now,
@@ -158,7 +158,7 @@ impl Core {
         let Restoration { restoring, buffered_ops, .. } = restoration;
         self.set_now(now);
         self.flight_recorder.handle_missed();
-        self.disk.request_checkpoint();
+        self.disk.note_unrecorded_change();
         if restoring.is_reunion() {
             // Positions may no longer name the retired origins that peers lack. The tail skips this operation, so each
             // peer needs a snapshot, which has them.

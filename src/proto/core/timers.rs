@@ -66,8 +66,10 @@ enum Timer {
     Presence,
     /// Ends the waits for copies on peers that are still catching up.
     Newcomers,
-    /// Acknowledges the pushes that have waited long enough for a lost peer.
-    Acknowledgements,
+    /// Ends the wait for a lost peer, and for a safe point that stands still.
+    SafePoint,
+    /// Requests a checkpoint, so that what was removed leaves the disk.
+    Checkpoint,
     /// Merges the next slice of a snapshot.
     Restoration,
     /// Adopts the next slice of the sessions of dead nodes.
@@ -78,13 +80,14 @@ enum Timer {
 
 impl Timer {
     /// All timers, in the order in which they run.
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::ScheduledMessages,
         Self::SessionExpiry,
         Self::Fences,
         Self::Presence,
         Self::Newcomers,
-        Self::Acknowledgements,
+        Self::SafePoint,
+        Self::Checkpoint,
         Self::Restoration,
         Self::Adoption,
         Self::Sweep,
@@ -99,7 +102,8 @@ impl Timer {
             Self::Fences => core.waits.next_due(),
             Self::Presence => core.audiences.next_due(),
             Self::Newcomers => core.peers.newcomer_timeout(),
-            Self::Acknowledgements => core.pushes.next_due(),
+            Self::SafePoint => core.safe.poll_timeout(),
+            Self::Checkpoint => core.disk.poll_timeout(),
             Self::Restoration => core.restoring.as_ref().map(Restoration::due),
             Self::Adoption => core.orphans.due(),
             Self::Sweep => core.sweeps.due().filter(|_| core.restoring.is_none()),
@@ -116,12 +120,9 @@ impl Timer {
                 core.audiences.expire(now);
                 core.audiences.merge_due_attributes(&core.replica, now);
             }
-            Self::Newcomers => {
-                if core.peers.try_time_out_newcomers(now) {
-                    core.watches.handle_nodes(&core.peers);
-                }
-            }
-            Self::Acknowledgements => core.acknowledge_pushes(now),
+            Self::Newcomers => core.peers.time_out_newcomers(now),
+            Self::SafePoint => core.handle_safety_timeout(now),
+            Self::Checkpoint => core.disk.handle_timeout(now),
             Self::Restoration => core.continue_restoration(now),
             Self::Adoption => {
                 if let Some(after) = core.orphans.take_due(now) {

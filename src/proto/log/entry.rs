@@ -184,8 +184,12 @@ impl Entry {
 
     /// Returns whether this answers a question that a client has asked, and has no pages of history.
     pub(crate) fn is_plain_answer(&self) -> bool {
-        let answers = |cause: &Cause| cause.as_answer().is_some() && !cause.key.is_news();
-        self.to == Recipients::Everyone && self.cause.as_ref().is_some_and(answers)
+        self.to == Recipients::Everyone && self.is_answer()
+    }
+
+    /// Returns whether this answers a question that a client has asked.
+    pub(crate) fn is_answer(&self) -> bool {
+        self.cause.as_ref().is_some_and(|cause| cause.as_answer().is_some() && !cause.key.is_news())
     }
 
     /// Returns whether this stands for messages that were lost before they came to the topic: see

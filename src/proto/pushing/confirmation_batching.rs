@@ -2,7 +2,7 @@
 //!
 //! A confirmation wakes two threads on each node. So while the node is busy, a push whose client has sent no other push
 //! lately does not request its own confirmation. The next request, or else the peer's next periodic report, covers it.
-//! That delays only the push's acknowledgement: the handler runs at once. From about 1,000 such pushes a second, they
+//! That delays the push's acknowledgement and its answer, but its handler runs at once. From about 1,000 such pushes a second, they
 //! also share datagrams.
 
 use std::time::{Duration, Instant};
@@ -65,6 +65,11 @@ impl ConfirmationBatching {
             self.end_batch(now);
         }
         is_overdue
+    }
+
+    /// Returns whether pushes wait for a later request, which will also cover the operations that are made until then.
+    pub(crate) fn has_open_batch(&self) -> bool {
+        self.batch_started_at.is_some()
     }
 
     /// Returns until when a lane that sends operations now should buffer the next ones.

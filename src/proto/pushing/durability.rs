@@ -7,26 +7,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::PushKey;
 
-/// How safely a push is stored before it is acknowledged, so that its client need not send it
-/// again.
+/// How safely a node stores what it has done, before it says "ok": before it acknowledges or answers a call, and before
+/// `emit` and `set` return.
 ///
-/// This level may be out of reach, because there are fewer nodes, a new node is still catching up, or
-/// the disk failed. Then a push is acknowledged as soon as that is certain, which takes two seconds.
-/// The acknowledgement names the [`Level`] that was reached. Only
-/// [`Strict`](Self::Strict) makes no such exception.
+/// Except with [`Local`](Self::Local), a node that has a [store](crate::Builder::store) also waits for its disk, and
+/// accepts nothing while that has failed.
+///
+/// There may be too few peers, or they may still be catching up. The node then goes on as soon as that is certain, which
+/// takes two seconds. Only [`Strict`](Self::Strict) makes no such exception.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Durability {
-    /// In the memory of the node that accepted it. The push is lost if that node dies before its
-    /// peers have it, which takes a few milliseconds.
+    /// Only in the memory of this node, which waits for nothing. What it has answered is lost if it dies just then, and a
+    /// `get` on another node may miss an answered `set`.
     Local,
-    /// In the memory of this many further nodes. The default is one, if there is another node.
+    /// In the memory of this many further nodes. The default is one.
     Replicated(usize),
-    /// On the disk of the node that accepted it, and stored by one further node, if there is
-    /// another. The disk preserves the push if all nodes die. The further node may have it only in memory.
-    /// So if all nodes die and the others return first, a client's later pushes can overtake it.
-    ///
-    /// This needs [a store](crate::Builder::store).
+    /// The same as the default, but the node warns if it has no store.
     Disk,
     /// In the memory of this many further nodes, and never of fewer. A node that has too few peers accepts no
     /// pushes, sends the clients that push to other nodes, and answers its health check with 503.
@@ -61,6 +58,17 @@ pub enum Level {
     Replicated,
     /// At least the disk of the node that accepted it has it.
     Disk,
+}
+
+impl Level {
+    /// Returns the level of what so many `peers` have.
+    pub(crate) fn of(peers: usize, is_on_disk: bool) -> Self {
+        match peers {
+            _ if is_on_disk => Self::Disk,
+            0 => Self::Local,
+            _ => Self::Replicated,
+        }
+    }
 }
 
 impl fmt::Display for Level {

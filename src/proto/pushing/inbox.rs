@@ -92,6 +92,8 @@ pub struct OpenPush {
     /// This node's run of the push, if this node has begun one.
     pub(crate) runner: Option<Runner>,
     pub(crate) possible_runners: PossibleRunners,
+    /// True if a lost node may have accepted it before this one did.
+    pub(crate) may_be_resent: bool,
     /// When this node learned of it, unless a snapshot has brought it.
     pub(crate) arrived_at: Option<Instant>,
     /// Its queue, once this node has had to know it.
@@ -110,6 +112,7 @@ impl OpenPush {
             events: EarlierEvents::default(),
             runner: None,
             possible_runners: PossibleRunners::new(id.origin),
+            may_be_resent: false,
             arrived_at: None,
             queue: None,
         }
@@ -237,6 +240,14 @@ impl Inbox {
             push.add_event(cause.index, EarlierEvent { id: entry.id(), kind, checksum });
         }
         self.note(cause, entry.id());
+    }
+
+    /// Records a handler's write to a map. It replaces an earlier run's write with the same cause.
+    pub(in crate::proto) fn note_write(&mut self, cause: &Cause, write: EarlierEvent) {
+        if let Some(push) = self.find_mut(&cause.key) {
+            push.events.replace(cause.index, write);
+            push.effects.insert(cause.index, write.id);
+        }
     }
 
     /// Returns the operation that was made for this cause, if the handler has not returned.

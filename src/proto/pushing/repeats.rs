@@ -3,15 +3,17 @@
 //! An event repeats an earlier one if its *kind* is the same, and so is its number among the run's events of that kind.
 //! The kind consists of the topic, the recipients and the name. A message that is no named event has the empty name.
 //!
+//! A write to a map counts as an event whose kind consists of the topic and the key.
+//!
 //! Kind and number give the index in the event's [`Cause`](crate::id::Cause). So clients recognize a repeat too, if the
 //! node of the second run has not heard of the first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     id::{MessageId, PushKey, SessionId, TopicName},
     message::Message,
-    proto::{PushFacts, Recipients, tools::inline_map::InlineMap},
+    proto::{PushFacts, Recipients, tools::inline_map::InlineMap, wire::maps::EntryName},
 };
 
 /// How many events of a call that is not stored are remembered. A second run sends the later ones again.
@@ -27,6 +29,10 @@ pub(crate) struct HandlerRun {
     pub(in crate::proto) numbering: Numbering,
     /// True if the data of a repeat has differed, until the node has warned of that.
     pub(crate) has_new_gap: bool,
+    /// True once this run has emitted an event or has written to a map, or has repeated either.
+    pub(crate) has_emitted: bool,
+    /// The kinds of the entries that this run has read. The empty key stands for a whole map.
+    reads: BTreeSet<EventKind>,
 }
 
 /// Where the events of a call's runs are recorded.
@@ -43,19 +49,35 @@ impl HandlerRun {
     pub(crate) fn of_push(session: SessionId, key: PushKey, facts: PushFacts) -> Self {
         let total = (!facts.numbers_by_kind).then_some(0);
         let numbering = Numbering { total, ..Numbering::default() };
-        Self { call: CallRecord::Push { session, key }, numbering, has_new_gap: false }
+        Self { call: CallRecord::Push { session, key }, numbering, ..Self::unstored() }
     }
 
     /// Begins the first run of a call that is not stored.
     pub(crate) fn unstored() -> Self {
         let call = CallRecord::Local(EarlierEvents::default());
-        Self { call, numbering: Numbering::default(), has_new_gap: false }
+        Self {
+            call,
+            numbering: Numbering::default(),
+            has_new_gap: false,
+            has_emitted: false,
+            reads: BTreeSet::new(),
+        }
     }
 
     /// Begins the call's next run on this node.
     pub(crate) fn restart(&mut self) {
         self.numbering =
             Numbering { total: self.numbering.total.and(Some(0)), ..Numbering::default() };
+        self.reads.clear();
+    }
+
+    /// Notes that this run has read the entry `key` of a topic's map, or all its entries if that is empty.
+    pub(crate) fn note_read(&mut self, topic: &TopicName, key: &str) {
+        self.reads.insert(EventKind::of_entry(topic, key));
+    }
+
+    pub(in crate::proto) fn has_read(&self, topic: &TopicName, key: &str) -> bool {
+        [key, ""].iter().any(|key| self.reads.contains(&EventKind::of_entry(topic, key)))
     }
 
     /// Counts a message that is never a repeat, because [`Numbering::total`] includes it.
@@ -80,6 +102,11 @@ pub(in crate::proto) struct Numbering {
 }
 
 impl Numbering {
+    /// Returns whether indices follow from kinds. Otherwise a write would shift those of the later events.
+    pub(in crate::proto) fn is_by_kind(&self) -> bool {
+        self.total.is_none()
+    }
+
     /// Returns the index of the run's next event. It is that of an earlier event only if this one repeats it.
     pub(in crate::proto) fn next(&mut self, kind: EventKind, earlier: &EarlierEvents) -> u32 {
         let count = self.counts.get_or_insert(kind, 0);
@@ -121,6 +148,10 @@ impl EarlierEvents {
         self.by_index.get_or_insert(index, event);
     }
 
+    pub(in crate::proto) fn replace(&mut self, index: u32, event: EarlierEvent) {
+        *self.by_index.get_or_insert(index, event) = event;
+    }
+
     /// Records that `index` is that of the next event of a kind.
     pub(in crate::proto) fn count(&mut self, index: u32, kind: EventKind) {
         let last = self.indices.range((kind, 0)..=(kind, u32::MAX)).next_back();
@@ -146,22 +177,42 @@ pub(in crate::proto) struct EarlierEvent {
     pub(in crate::proto) checksum: u64,
 }
 
+impl EarlierEvent {
+    /// Describes the operation `id`, which sets an entry to `value` or removes it.
+    pub(in crate::proto) fn of_write(
+        id: MessageId,
+        name: &EntryName,
+        value: Option<&[u8]>,
+    ) -> Self {
+        let checksum = value.map_or(0, |value| EventKind::NONE.with(value).0);
+        Self { id, kind: EventKind::of_entry(name.topic(), name.key()), checksum }
+    }
+}
+
 /// A hash of an event's topic, recipients and name. All versions must derive the same one.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(in crate::proto) struct EventKind(pub(in crate::proto) u64);
 
 impl EventKind {
+    /// The hash of no bytes.
+    const NONE: Self = Self(0xcbf2_9ce4_8422_2325);
+
     pub(in crate::proto) fn of(topic: &TopicName, to: &Recipients, message: &Message) -> Self {
         let (form, sessions): (u8, &[SessionId]) = match to {
             Recipients::Everyone => (0, &[]),
             Recipients::Except(sessions) => (1, sessions),
             Recipients::Only(sessions) => (2, sessions),
         };
-        let mut kind = Self(0xcbf2_9ce4_8422_2325).with(topic.as_bytes()).with(&[form]);
+        let mut kind = Self::NONE.with(topic.as_bytes()).with(&[form]);
         for session in sessions {
             kind = kind.with(&session.to_bits().to_be_bytes());
         }
         kind.with(name_of(message.as_bytes()).unwrap_or_default())
+    }
+
+    fn of_entry(topic: &TopicName, key: &str) -> Self {
+        const WRITE: u8 = 3; // It follows the forms of recipients.
+        Self::NONE.with(topic.as_bytes()).with(&[WRITE]).with(key.as_bytes())
     }
 
     /// Continues the hash, which is FNV-1a.

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
     proto::{
-        DropCause, Durability, Ending, Position, Recipients, Replica, TopicKey, Topics,
+        DropCause, Ending, Position, Recipients, Replica, Safety, TopicKey, Topics,
         replication::{disk::Disk, peers::Peers},
     },
 };
@@ -54,6 +54,8 @@ pub enum Verdict {
     /// Every recipient has the message or is gone, or the message was dropped. The ending is `None` if the
     /// message ended so long ago that this node does not remember how.
     Settled(Option<Ending>),
+    /// The journal is safe as demanded, or this node has stopped.
+    Safety(Safety),
 }
 
 /// The messages for which callers wait until they are stored or settled.
@@ -66,39 +68,13 @@ pub(in crate::proto) struct Watches {
     /// How many receipts wait in each topic. A topic stays for a moment after its last one, as the next often follows.
     pub(in crate::proto) awaited: BTreeMap<TopicName, usize>,
     /// On how many nodes each message must be stored.
-    required_copies: BTreeMap<WatchKey, RequiredCopies>,
+    required_copies: BTreeMap<WatchKey, usize>,
     /// The messages of this node that are on their way to its disk.
     awaiting_disk: BTreeSet<WatchKey>,
     verdicts: Vec<(WatchKey, Verdict)>,
     /// How often a laggard was searched for.
     #[cfg(test)]
     pub(in crate::proto) laggard_searches: usize,
-}
-
-/// The copies for which a watch waits.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::proto) enum RequiredCopies {
-    /// On this many peers, or on all live ones if those are fewer.
-    Count(usize),
-    /// On as many peers as a push with this durability waits for.
-    #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node waits for them"))]
-    OfPush(Durability),
-}
-
-impl RequiredCopies {
-    pub(in crate::proto) fn wanted(self) -> usize {
-        match self {
-            Self::Count(wanted) => wanted,
-            Self::OfPush(durability) => durability.peers(),
-        }
-    }
-
-    fn awaited(self, peers: &Peers) -> usize {
-        match self {
-            Self::Count(wanted) => wanted.min(peers.liveness.live().len()),
-            Self::OfPush(durability) => peers.awaited_copies(durability),
-        }
-    }
 }
 
 /// A message that is watched until it is settled.
@@ -162,7 +138,7 @@ impl Watches {
     pub(in crate::proto) fn watch_stored(
         &mut self,
         id: MessageId,
-        copies: RequiredCopies,
+        copies: usize,
         peers: &Peers,
     ) -> WatchKey {
         let key = self.new_key(id);
@@ -191,6 +167,11 @@ impl Watches {
             None => self.verdicts.push((key, Verdict::NotOnDisk)),
         }
         key
+    }
+
+    /// Queues the result of a watch that another part of the core has kept.
+    pub(in crate::proto) fn report(&mut self, key: WatchKey, verdict: Verdict) {
+        self.verdicts.push((key, verdict));
     }
 
     /// Returns the results that have not been fetched.
@@ -319,9 +300,9 @@ impl Watches {
             return;
         };
         let nodes = peers.storing(key.id).count();
-        if nodes >= copies.awaited(peers) {
+        if nodes >= copies.min(peers.liveness.live().len()) {
             self.required_copies.remove(&key);
-            self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < copies.wanted() }));
+            self.verdicts.push((key, Verdict::Stored { nodes, short: nodes < copies }));
         }
     }
 
@@ -357,7 +338,7 @@ impl Watches {
         self.settling.range(keys).map(|(&key, _)| key)
     }
 
-    fn new_key(&mut self, id: MessageId) -> WatchKey {
+    pub(in crate::proto) fn new_key(&mut self, id: MessageId) -> WatchKey {
         self.last_number += 1;
         WatchKey { id, number: self.last_number }
     }

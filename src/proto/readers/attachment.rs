@@ -34,7 +34,7 @@ use crate::{
         AttachmentKey, Cursor, Entry, Membership, Position, StoredPush, TopicKey, TopicLog,
         TopicState,
         log::{fleeting::ClientQueue, topics::Retired},
-        pushing::unconfirmed::OutcomeReader,
+        pushing::{held_answers::HeldAnswers, unconfirmed::OutcomeReader},
         sessions::connection_claim::ConnectionClaim,
         tools::preload,
     },
@@ -62,6 +62,7 @@ pub(in crate::proto) struct Attachment {
     /// Most clients read one topic.
     readers: SmallVec<Reader, 1>,
     pub(in crate::proto) outcomes: OutcomeReader,
+    pub(in crate::proto) answers: HeldAnswers,
     pub(in crate::proto) grants: Grants,
     /// True if all topics must wait while one waits for its guard.
     pub(in crate::proto) has_one_order: bool,
@@ -98,6 +99,8 @@ pub(in crate::proto) struct Attachment {
     /// How many of the client's pushes must be acknowledged once they are stored.
     pub(in crate::proto) unstored: usize,
     pub(in crate::proto) pushed_at: Option<Instant>,
+    /// Until when the client may be resending pushes that have died with its last node.
+    pub(in crate::proto) resends_until: Option<Instant>,
     /// True if the client's return to any node implicitly confirms the outstanding mark.
     pub(in crate::proto) implied: bool,
     /// True if the client has reported one position for all its topics, also for those that have no reader yet.
@@ -136,6 +139,7 @@ impl Attachment {
             evidence: claim,
             readers: SmallVec::new(),
             outcomes: OutcomeReader::default(),
+            answers: HeldAnswers::default(),
             grants: Grants::default(),
             has_one_order: false,
             awaits_guard: false,
@@ -157,6 +161,7 @@ impl Attachment {
             shows_life: false,
             unstored: 0,
             pushed_at: None,
+            resends_until: None,
             implied: false,
             has_shared_position: false,
             away: false,
@@ -347,14 +352,14 @@ impl Attachment {
         self.readers.iter().filter(has_more).map(|reader| reader.topic)
     }
 
-    /// Returns the session's private topic, if it has one yet, and whether that has unread messages.
+    /// Returns the session's private topic, if it has one yet, and its next unread message.
     pub(in crate::proto) fn private_topic<'a>(
         &self,
         topic: impl Fn(TopicKey) -> &'a TopicState,
-    ) -> Option<(&'a TopicName, bool)> {
+    ) -> Option<(&'a TopicName, Option<MessageId>)> {
         let reader = self.readers.iter().find(|reader| topic(reader.topic).name.is_private())?;
         let private = topic(reader.topic);
-        Some((&private.name, private.log.read(reader.log.cursor).is_some()))
+        Some((&private.name, private.log.read(reader.log.cursor).map(|(entry, _)| entry.id())))
     }
 
     /// Records that the last batch has the outcome with this number.
@@ -400,7 +405,8 @@ impl Attachment {
             debug_assert!(!reader.is_lent, "the driver takes a reader back before it reads");
             let before = batch.entries.len();
             let topic_state = topic(reader.topic);
-            self.skipped |= reader.read(self.session, topic_state, &mut left, batch).has_skipped;
+            let outcome = reader.read(self.session, topic_state, &self.answers, &mut left, batch);
+            self.skipped |= outcome.has_skipped;
             if batch.entries.len() > before {
                 let streak = if self.topic_batch_streak.0 == reader.topic {
                     self.topic_batch_streak.1

@@ -92,7 +92,7 @@ impl Replica {
         }
         if let Some(known) = self.known_mut(session) {
             known.unconfirmed.keep(id, answer);
-            self.changes.push_back(Change::Outcome(session));
+            self.changes.push_back(Change::Outcome { session, by: id });
         }
     }
 
@@ -106,7 +106,7 @@ impl Replica {
         for (id, answer) in outcomes {
             let Some(known) = self.known_mut(session) else { return };
             known.unconfirmed.keep(id, answer);
-            self.changes.push_back(Change::Outcome(session));
+            self.changes.push_back(Change::Outcome { session, by: id });
         }
     }
 
@@ -120,8 +120,11 @@ impl Replica {
         }
     }
 
-    /// Keeps a message as an answer, if it is one to a keyed push.
+    /// Reports a message to a session if it is an answer, and keeps it if its push has a key.
     pub(super) fn note_answer(&mut self, session: SessionId, entry: &Entry, now: Instant) {
+        if entry.is_answer() {
+            self.changes.push_back(Change::Outcome { session, by: entry.id() });
+        }
         let cause = entry.cause().filter(|cause| cause.session == session && entry.age < KEPT_FOR);
         if let Some(answer) = cause.and_then(|cause| KeptAnswer::of(cause, entry.message())) {
             self.keep_answer(session, answer, now);

@@ -80,9 +80,9 @@ impl Replica {
                 let write = Write { name, number, by: write };
                 self.map_checks.push_back(MapCheck { write, view, since: now });
             }
-            Op::MapWritten { name, number, value } => {
+            Op::MapWritten { name, number, value, call } => {
                 let record = Record { number: number.0, by: id, since: now, value };
-                self.apply_map_write(&name, record, now);
+                self.apply_map_write(&name, record, call, now);
             }
             Op::RecordSet { key, number, value } => {
                 self.apply_record_set(key, Record { number, by: id, since: now, value });

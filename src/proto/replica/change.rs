@@ -69,8 +69,13 @@ pub enum Change {
     },
     /// A topic has a new message to read.
     Grew(TopicKey),
-    /// A session has got the outcome of a call.
-    Outcome(SessionId),
+    /// A session has got the outcome of a call, or a message that answers one.
+    Outcome {
+        /// The session.
+        session: SessionId,
+        /// The operation that has brought it.
+        by: MessageId,
+    },
     /// A session joined a topic or left it.
     MembershipChanged {
         /// The session.

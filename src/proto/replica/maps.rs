@@ -14,12 +14,13 @@ use std::{
 
 use super::Replica;
 use crate::{
-    id::MessageId,
+    id::{Cause, MessageId},
     message::Message,
     proto::{
-        Entry, Maps, Position, Recipients, Record,
+        Entry, Maps, Position, Recipients, Record, Time,
         limits::REMEMBERED_FOR,
         maps::{Write, order_of},
+        pushing::repeats::EarlierEvent,
         tools::shared_map::Frozen,
         wire::maps::{EntryName, WriteNumber},
     },
@@ -105,14 +106,27 @@ impl Replica {
     }
 
     /// Applies a write or a removal, and appends its event to the topic's log. If it has lost, the event is for nobody.
-    pub(super) fn apply_map_write(&mut self, name: &EntryName, record: Record, now: Instant) {
+    pub(super) fn apply_map_write(
+        &mut self,
+        name: &EntryName,
+        record: Record,
+        call: Option<(Cause, Time)>,
+        now: Instant,
+    ) {
         let (id, number) = (record.by, WriteNumber(record.number));
         if number.is_repeated_removal() {
             // Its time is in the past, which would confuse the log's order. So its node publishes the event.
             self.maps.try_merge(name, record);
             return;
         }
-        let time = number.time(id.origin);
+        if let Some((cause, _)) = &call
+            && let Some(known) = self.known_mut(cause.session)
+        {
+            known
+                .inbox
+                .note_write(cause, EarlierEvent::of_write(id, name, record.value.as_deref()));
+        }
+        let time = call.map_or_else(|| number.time(id.origin), |(_, time)| time);
         let value = record.value.as_deref().map(String::from_utf8_lossy);
         let event = Message::text(name.event(value.as_deref(), order_of(&record)));
         let entry = Entry::new(id, name.topic().clone(), Recipients::Everyone, time.stamp(event));

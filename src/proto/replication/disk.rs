@@ -17,9 +17,10 @@ pub(crate) struct Disk {
     recorder: Option<Recorder>,
     /// How far this node's own journal is stored. `None` without a working disk.
     durable: Option<Seq>,
-    /// True while a write takes so long that nothing should wait for the disk.
+    /// True while a write takes so long that the disk counts as failed.
     is_stalled: bool,
     checkpoints_made: u64,
+    renewal: Renewal,
     /// How long the cluster has run. A node without a disk counts this too, for the disks of its peers.
     pub(in crate::proto) uptime: Uptime,
 }
@@ -38,6 +39,11 @@ impl Disk {
     /// Returns how far this node's own journal is stored, if the disk works.
     pub(crate) fn durable(&self) -> Option<Seq> {
         self.durable.filter(|_| !self.is_stalled)
+    }
+
+    /// Returns whether the node has a disk that does not work.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.is_there() && self.durable().is_none()
     }
 
     /// Returns whether the disk has this operation of the node's own journal.
@@ -79,8 +85,9 @@ impl Disk {
     }
 
     /// Notes that a checkpoint of this many bytes is stored. A disk that had failed works again then.
-    pub(crate) fn handle_checkpointed(&mut self, bytes: u64) {
+    pub(crate) fn handle_checkpointed(&mut self, bytes: u64, now: Instant) {
         if let Some(recorder) = &mut self.recorder {
+            self.renewal.handle_checkpointed(now);
             recorder.handle_checkpointed(bytes);
             self.durable = self.durable.max(Some(recorder.durable().journal));
         }
@@ -106,17 +113,6 @@ impl Disk {
         }
     }
 
-    /// Returns how many records have been queued for the disk so far.
-    pub(crate) fn recorded(&self) -> u64 {
-        self.recorder.as_ref().map_or(0, Recorder::count)
-    }
-
-    /// Returns whether the disk has stored the first `recorded` records, of all journals. The number comes from
-    /// an earlier call of [`recorded`](Self::recorded).
-    pub(crate) fn has_stored(&self, recorded: u64) -> bool {
-        self.recorder.as_ref().is_some_and(|recorder| recorder.durable().count >= recorded)
-    }
-
     /// Queues an applied operation, or the change of a doubt, for the disk.
     pub(crate) fn record(&mut self, op: &Encoded) {
         if let Some(recorder) = &mut self.recorder {
@@ -139,8 +135,27 @@ impl Disk {
         }
     }
 
-    /// Requests a new checkpoint, as this node has learned something that no operation contains.
+    /// Requests a new checkpoint. Records become durable meanwhile, as before.
     pub(crate) fn request_checkpoint(&mut self) {
+        if let Some(recorder) = &mut self.recorder {
+            recorder.request_checkpoint();
+        }
+    }
+
+    /// Requests a checkpoint if the last one is too old.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) {
+        if self.renewal.take_due(now) {
+            self.request_checkpoint();
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.renewal.due
+    }
+
+    /// Notes that this node has learned something that no operation contains. Nothing later is durable before the next
+    /// checkpoint is.
+    pub(crate) fn note_unrecorded_change(&mut self) {
         if let Some(recorder) = &mut self.recorder {
             recorder.interrupt();
         }
@@ -179,16 +194,43 @@ impl Disk {
     }
 }
 
+/// When the next checkpoint is due, however little was recorded. A removed value has left the disk after two of them.
+#[derive(Debug, Default)]
+struct Renewal {
+    due: Option<Instant>,
+    has_renewed: bool,
+}
+
+impl Renewal {
+    /// The checkpoint at a node's start has the events that it has replayed. They are trimmed by this time.
+    const FIRST_AFTER: Duration = Duration::from_mins(15);
+    const EVERY: Duration = Duration::from_hours(8);
+
+    fn handle_checkpointed(&mut self, now: Instant) {
+        let pause = if self.has_renewed { Self::EVERY } else { Self::FIRST_AFTER };
+        self.due.get_or_insert(now + pause);
+    }
+
+    fn take_due(&mut self, now: Instant) -> bool {
+        let is_due = self.due.take_if(|due| *due <= now).is_some();
+        self.has_renewed |= is_due;
+        is_due
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::{LogLimits, testing::node};
+    use crate::proto::{
+        LogLimits,
+        testing::{node, start},
+    };
 
     #[test]
     fn a_failed_disk_works_again_only_once_it_has_a_new_checkpoint() {
         let (mut disk, replica) = (Disk::new(), Replica::new(node(1), LogLimits::default()));
         let work = disk.poll_work(&replica, Seq::new(3), None).unwrap();
-        disk.handle_checkpointed(1);
+        disk.handle_checkpointed(1, start());
         assert!(disk.has(Seq::new(2)) && !disk.has(Seq::new(3)));
         disk.handle_failed();
         disk.handle_stored(work.up_to);
@@ -196,7 +238,7 @@ mod tests {
         disk.retry();
         assert!(disk.poll_work(&replica, Seq::new(5), None).unwrap().checkpoint.is_some());
         assert_eq!(disk.durable(), None);
-        disk.handle_checkpointed(1);
+        disk.handle_checkpointed(1, start());
         assert_eq!(disk.durable(), Some(Seq::new(5)));
     }
 }

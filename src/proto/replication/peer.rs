@@ -69,6 +69,8 @@ pub(in crate::proto) struct Peer {
     /// True if the peer had operations when the link began, and this node had none. Then the peer is not new, and needs
     /// no snapshot from this node.
     pub(in crate::proto) had_operations_before_us: bool,
+    /// True if the peer had operations of another node when the link began.
+    pub(in crate::proto) has_known_others: bool,
     /// True if the peer's process is gone, although the link has not ended yet.
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.

@@ -10,6 +10,8 @@ mod snapshots;
 
 use std::time::{Duration, Instant};
 
+use smallvec::SmallVec;
+
 use super::{batching::Batching, copies::Copies, journal::Tails, newcomer::Newcomer, peer::Peer};
 use crate::{
     id::{MessageId, NodeId, Seq},
@@ -216,7 +218,7 @@ impl Peers {
 
     /// Returns up to where at least `copies` live peers have stored this node's journal.
     pub(crate) fn stored_on(&self, copies: usize) -> Seq {
-        let mut ends: Vec<_> = self.live().map(|peer| peer.have.get(self.own)).collect();
+        let mut ends: SmallVec<_, 8> = self.live().map(|peer| peer.have.get(self.own)).collect();
         ends.sort_unstable_by(|a, b| b.cmp(a));
         ends.get(copies - 1).copied().unwrap_or(Seq::FIRST)
     }

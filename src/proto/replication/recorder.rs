@@ -4,13 +4,13 @@
 //! operation that this node applies, of every origin, in that order. From time to time it adds a
 //! *checkpoint*: a snapshot of everything, after which the older records can be deleted. If the
 //! disk falls too far behind, the recorder drops the waiting records and takes a checkpoint
-//! instead, as a peer gets a snapshot. So publishers never wait for the disk.
+//! instead, as a peer gets a snapshot. So memory is bounded, however slow the disk is.
 //!
 //! ```text
 //!                        poll, which takes a checkpoint
 //!      +---------> Gap -------------------------------------> Checkpointing
 //!      |             ^                                           |
-//!   new, or          | too much waits                            | checkpoint stored
+//!      |             | too much waits                            | checkpoint stored
 //!   too much waits   |                                           v
 //!      |             +---------------------------------------  Complete
 //! ```
@@ -58,6 +58,8 @@ pub struct Work {
     /// A snapshot of everything that this node knows, including `records`. It is written
     /// concurrently with later records.
     pub checkpoint: Option<Snapshot>,
+    /// True if the checkpoint has something that the earlier records lack.
+    pub has_gap: bool,
     /// The point that is durable once the records are stored.
     pub up_to: Recorded,
 }
@@ -83,8 +85,11 @@ impl Recorded {
 pub(in crate::proto) struct Recorder {
     waiting: Vec<Encoded>,
     waiting_bytes: usize,
-    /// True if records were dropped since the last checkpoint was taken, or none was taken yet.
+    /// True if records were dropped since the last checkpoint was taken.
     has_gap: bool,
+    /// True until the first checkpoint is taken. What the store had before may not be synced.
+    is_new: bool,
+    is_checkpoint_wanted: bool,
     /// True if the disk has failed and is not being retried yet.
     is_suspended: bool,
     checkpoint: Option<OpenCheckpoint>,
@@ -113,7 +118,7 @@ struct OpenCheckpoint {
 
 impl Recorder {
     pub(in crate::proto) fn new() -> Self {
-        Self { has_gap: true, ..Self::default() }
+        Self { is_new: true, ..Self::default() }
     }
 
     /// Queues a record for the disk. If more than `MAX_WAITING_BYTES` are waiting, recording is interrupted
@@ -136,6 +141,10 @@ impl Recorder {
         self.change_count += 1;
         self.has_gap = true;
         (self.waiting, self.waiting_bytes) = (Vec::new(), 0);
+    }
+
+    pub(in crate::proto) fn request_checkpoint(&mut self) {
+        self.is_checkpoint_wanted = true;
     }
 
     /// Notes that the disk has failed. Nothing counts as durable, and no work is handed out until `resume`.
@@ -201,16 +210,20 @@ impl Recorder {
         // If later records were dropped (`has_gap`), storing these makes nothing durable. Only the next
         // checkpoint does.
         let current = Recorded { journal, count: self.change_count };
-        let up_to = if self.has_gap { Recorded::default() } else { current };
+        let has_gap = self.has_gap;
+        let closes_gap = has_gap || self.is_new;
+        let up_to = if closes_gap { Recorded::default() } else { current };
         let checkpoint = is_checkpoint_due.then(|| {
-            let closes_gap = std::mem::take(&mut self.has_gap);
+            self.has_gap = false;
+            self.is_new = false;
+            self.is_checkpoint_wanted = false;
             self.checkpoint = Some(OpenCheckpoint { closes_gap, up_to: current });
             self.recorded_bytes = 0;
             self.changed_topics.clear();
             checkpoint()
         });
         self.check();
-        Some(Work { records, checkpoint, up_to })
+        Some(Work { records, checkpoint, has_gap, up_to })
     }
 
     /// Records that the records of a [`Work`] are on the disk, so that everything before `up_to` is durable. If earlier
@@ -239,11 +252,6 @@ impl Recorder {
         self.durable
     }
 
-    /// Returns how many changes have been recorded, whether or not the disk has stored them yet.
-    pub(in crate::proto) fn count(&self) -> u64 {
-        self.change_count
-    }
-
     /// Returns whether no record is queued or being written.
     pub(in crate::proto) fn is_idle(&self) -> bool {
         let is_stored = self.checkpoint.is_none() && self.durable.count == self.change_count;
@@ -252,7 +260,8 @@ impl Recorder {
 
     fn is_checkpoint_due(&self) -> bool {
         let every = CHECKPOINT_EVERY_BYTES.max(2 * self.checkpoint_bytes);
-        self.checkpoint.is_none() && (self.has_gap || self.recorded_bytes >= every)
+        let is_wanted = self.has_gap || self.is_new || self.is_checkpoint_wanted;
+        self.checkpoint.is_none() && (is_wanted || self.recorded_bytes >= every)
     }
 
     fn check(&self) {

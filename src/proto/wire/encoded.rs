@@ -135,6 +135,12 @@ impl Encoded {
         Head::new(kind::TICK).array(tick).end()
     }
 
+    /// Encodes a mark in a store's journal. It is decoded as [`Frame::Unknown`](super::Frame::Unknown).
+    #[cfg(feature = "node")]
+    pub(crate) fn store_mark(value: u64) -> Self {
+        Head::new(kind::STORE_MARK).payload(Bytes::copy_from_slice(&value.to_be_bytes()))
+    }
+
     /// Encodes the operation `id` of a journal.
     pub fn op(id: MessageId, op: &Op) -> Self {
         let head = |kind| Head::new(kind).flag(flag::OPERATION).place(id.origin, id.seq);
@@ -174,8 +180,12 @@ impl Encoded {
             Op::MapChecked { name, number, write, view } => {
                 head(kind::RECORD_SET).record_set(&name.check_of(*write, view), number.0, None)
             }
-            Op::MapWritten { name, number, value } => {
+            Op::MapWritten { name, number, value, call: None } => {
                 head(kind::RECORD_SET).record_set(name.text(), number.0, value.as_ref())
+            }
+            Op::MapWritten { name, number, value, call: Some(call) } => {
+                let head = head(kind::RECORD_SET).array(&(name.text(), number.0, value.is_some()));
+                head.array(call).payload(value.clone().unwrap_or_default())
             }
             Op::RecordSet { key, number, value } => {
                 head(kind::RECORD_SET).record_set(&key.to_string(), *number, value.as_ref())

@@ -278,7 +278,7 @@ fn read_op(
         }
         kind::RECORD_SET => {
             let (name, number, is_set) = header.read::<(_, _, bool)>()?;
-            record_op(&name, number, is_set.then_some(payload))
+            record_op(&name, number, is_set.then_some(payload), header)
         }
         kind::RETIRED => Op::Retired { ends: header.read::<(_,)>()?.0 },
         kind::RESUMED => Op::Resumed { topic: header.read::<(_,)>()?.0 },
@@ -296,9 +296,9 @@ fn read_op(
 }
 
 /// Returns the operation that setting the record `name` stands for.
-fn record_op(name: &Arc<str>, number: u64, value: Option<Bytes>) -> Op {
+fn record_op(name: &Arc<str>, number: u64, value: Option<Bytes>, header: &mut Header<'_>) -> Op {
     if let Some(name) = EntryName::parse(name) {
-        Op::MapWritten { name, number: WriteNumber(number), value }
+        Op::MapWritten { name, number: WriteNumber(number), value, call: header.read_optional() }
     } else if let Some((name, write, view)) = EntryName::parse_check(name) {
         Op::MapChecked { name, number: WriteNumber(number), write, view }
     } else {

@@ -18,7 +18,7 @@ use tonic::Status;
 use super::{dispatcher, message::AtmosphereMessage};
 use crate::{
     base::clock,
-    hub::{AccessPermit, Call, Hub},
+    hub::{AccessPermit, Call, Hub, NotSafe},
     id::{PushKey, SessionId},
     message::Message,
     proto::{Batch, CallError, CloseReason, Core, Entry, Post, Posted, Push, PushOutcome},
@@ -201,7 +201,12 @@ pub(super) async fn send(
         !matches!(outcome, Ok(PushOutcome::Pending))
     })
     .await;
-    outcome.or_else(|ended| hub.last_outcome(session, &key).ok_or(ended))
+    let outcome = outcome.or_else(|ended| hub.last_outcome(session, &key).ok_or(ended))?;
+    let demand = hub.with(|core, now| core.demand_answers(session, now));
+    hub.until_met(demand).await.map_err(|NotSafe| {
+        Status::unavailable("this node has stopped; send again with the same key")
+    })?;
+    Ok(outcome)
 }
 
 /// Returns the current outcome of a push, or the error for a session that has ended.

@@ -28,8 +28,8 @@ use crate::{
     },
     id::{MessageId, Principal, Seq},
     proto::{
-        AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Detachment, Entry, Gap,
-        HighestVersion, Mark, Offsets, Position, in_order,
+        AttachmentKey, Batch, Budget, Close, CloseCode, CloseReason, Demand, Detachment, Entry,
+        Gap, HighestVersion, Mark, Offsets, Position, Safety, in_order,
     },
     server::{Feed, encoding::dialect::form, keyed::AwaitedPushes, write_queue::Backlog},
 };
@@ -72,6 +72,8 @@ pub(super) struct DirectPacket {
     pub(super) is_event: bool,
     pub(super) id: i64,
     pub(super) payload: Payload,
+    /// What must be safe before an acknowledgement is written.
+    pub(super) demand: Option<Demand>,
 }
 
 impl DirectPacket {
@@ -125,6 +127,9 @@ impl Channel {
             self.direct_bytes += direct.cost();
             let hub = self.feed.hub();
             let next_own_operation = hub.read(|core| core.replica().applied().get(hub.id()));
+            if let Some(demand) = direct.demand {
+                hub.hold_until_met(self.feed.key(), demand);
+            }
             self.direct.push_back((next_own_operation, direct));
         }
     }
@@ -296,12 +301,22 @@ impl Channel {
     }
 
     /// Writes the packets for this client alone that were queued before this node published the message `before`.
-    /// Writes none if another node has published that message, and all for `None`.
+    /// Writes none if another node has published that message, and all for `None`. An acknowledgement waits until it is
+    /// safe, and is dropped if this node stops first.
     fn write_direct(&mut self, before: Option<MessageId>, sink: &mut dyn Sink) {
         let own = self.feed.hub().id();
         let is_due = |next: Seq| before.is_none_or(|id| id.origin == own && id.seq >= next);
-        while let Some((_, direct)) = self.direct.pop_front_if(|(next, _)| is_due(*next)) {
+        while let Some((_, first)) = self.direct.front().filter(|(next, _)| is_due(*next)) {
+            let safety =
+                first.demand.map(|demand| self.feed.hub().read(|core| core.safety_of(demand)));
+            let Some((_, direct)) = self.direct.pop_front_if(|_| safety != Some(Safety::Pending))
+            else {
+                return;
+            };
             self.direct_bytes -= direct.cost();
+            if safety == Some(Safety::Failed) {
+                continue;
+            }
             sink.packet(if direct.is_event {
                 packet::event(&self.namespace, direct.payload, Some(direct.id))
             } else {

@@ -40,7 +40,8 @@ use super::{
 use crate::{
     base::{clock, logging::debug},
     hub::{
-        Acknowledge, Call, Emitted, FanOutTarget, GatedMailbox, MailboxFull, Payload, Requester,
+        Acknowledge, Call, CurrentCall, Emitted, FanOutTarget, GatedMailbox, MailboxFull, Payload,
+        Requester,
     },
     id::{NodeId, SessionId},
     proto::{AttachmentKey, Close, CloseCode, Detachment, Mark},
@@ -344,7 +345,9 @@ impl EngineConnection {
                 .channel_in(&namespace)
                 .map(|channel| channel.feed.session());
             if current.is_none_or(|current| current == session) {
-                connection.try_push(&namespace, DirectPacket { is_event: false, id, payload });
+                let demand = CurrentCall::unmet_demand(&connection.endpoint.hub);
+                connection
+                    .try_push(&namespace, DirectPacket { is_event: false, id, payload, demand });
             }
         })
     }
@@ -388,7 +391,8 @@ impl EngineConnection {
             reader.wake();
         }
         drop(state);
-        self.try_push(&namespace, DirectPacket { is_event: true, id, payload }).then_some(answer)
+        self.try_push(&namespace, DirectPacket { is_event: true, id, payload, demand: None })
+            .then_some(answer)
     }
 
     /// Queues an Engine.IO packet. Drops it if the queue is full because the client does not read.

@@ -160,7 +160,7 @@ impl From<Payload> for PeerPacket {
 }
 
 impl From<DirectPacket> for PeerPacket {
-    fn from(DirectPacket { is_event, id, payload }: DirectPacket) -> Self {
+    fn from(DirectPacket { is_event, id, payload, .. }: DirectPacket) -> Self {
         Self { is_event, id, ..payload.into() }
     }
 }
@@ -174,7 +174,7 @@ impl From<PeerPacket> for Payload {
 
 impl From<PeerPacket> for DirectPacket {
     fn from(packet: PeerPacket) -> Self {
-        Self { is_event: packet.is_event, id: packet.id, payload: packet.into() }
+        Self { is_event: packet.is_event, id: packet.id, payload: packet.into(), demand: None }
     }
 }
 

@@ -107,7 +107,8 @@ fn a_client_drops_a_write_that_has_died_with_its_node() {
         let mut copy = client.shared_state::<Entries>("/map/1").await.unwrap();
         sleep(Duration::from_secs(200)).await; // The checksums of a quiet map have become rare.
         (1..3).for_each(|peer| cluster.cut(0, peer));
-        cluster.topic(0, "/map/1").unwrap().map().set("lost", &1).await.unwrap();
+        let map = cluster.topic(0, "/map/1").unwrap().map();
+        timeout(Duration::from_millis(100), map.set("lost", &1)).await.expect_err("it is not safe");
         copy.changed().await.unwrap();
         assert_eq!(copy.current().unwrap(), entries([("lost", 1)]));
 
@@ -155,9 +156,7 @@ fn a_client_loads_a_map_that_several_nodes_have_filled_at_once() {
         for key in 0..9_999 {
             maps[0].set(key, &key).await.unwrap();
         }
-        maps[0].set(0, &0).await.unwrap().stored(1).await;
-        let last = [maps[0].set("a", &0).await.unwrap(), maps[1].set("b", &0).await.unwrap()];
-        last[1].stored(1).await;
+        tokio::try_join!(maps[0].set("a", &0), maps[1].set("b", &0)).unwrap();
         let client = cluster.connect(0, "/live").await.unwrap();
         assert_eq!(client.shared_state::<Entries>("/map/1").await.unwrap().state().len(), 10_001);
     });

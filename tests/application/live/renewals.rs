@@ -129,8 +129,9 @@ async fn enter(cluster: &Cluster, user: &str, topic: &str) -> (Client, client::C
 /// Emits the numbers below `count`, one each second.
 async fn tick(cluster: &Cluster, topic: &str, count: u32) {
     for number in 0..count {
+        let second = sleep(SECOND);
         cluster.topic(1, topic).unwrap().emit(TICK, number).await.unwrap();
-        sleep(SECOND).await;
+        second.await;
     }
 }
 

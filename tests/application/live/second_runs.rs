@@ -9,7 +9,7 @@ use std::{
 };
 
 use exosphere::{
-    Durability, Message, Retry, Session,
+    Message, Retry, Session,
     client::{self, ListenError},
     sim::Cluster,
 };
@@ -287,24 +287,21 @@ fn each_run_can_make_pages_load_their_state() {
 
 /// Goal: after a power cut, a call that was answered has its writes, or runs again.
 #[tokio::test]
-async fn a_required_disk_has_each_call_before_its_handler_runs() {
+async fn the_disk_has_each_call_before_its_answer() {
     let place = Place::new("calls-on-disk");
     let store = place.dir().join("store");
-    let is_on_disk = async |State(store): State<std::path::PathBuf>, Data(text): Data<String>| {
-        let files =
-            std::fs::read_dir(store)?.filter_map(|file| std::fs::read(file.ok()?.path()).ok());
-        Ok(files.into_iter().any(|bytes| String::from_utf8_lossy(&bytes).contains(&text)))
+    let is_on_disk = |text: &str| {
+        let files = std::fs::read_dir(&store).unwrap();
+        let mut contents = files.filter_map(|file| std::fs::read(file.ok()?.path()).ok());
+        contents.any(|bytes| String::from_utf8_lossy(&bytes).contains(text))
     };
-    let app = App::with_state(store.clone())
-        .channel("/room", Channel::new(anyone).on("check", is_on_disk));
-    let node =
-        place.node().mount(app).store(store).durability(Durability::Disk).start().await.unwrap();
+    let room = Channel::new(anyone).on("note", async |Data(_): Data<String>| Ok(true));
+    let node = place.node().mount(App::new().channel("/room", room)).store(&store);
+    let node = node.start().await.unwrap();
     let mut page = Page::enter(serve(&node), "ana", "/room").await;
 
-    for number in 0..20 {
-        assert_eq!(
-            page.call("/room", "check", json!(format!("call {number}."))).await,
-            Ok(json!(true))
-        );
+    for text in (0..20).map(|number| format!("call {number}.")) {
+        assert_eq!(page.call("/room", "note", json!(text)).await, Ok(json!(true)));
+        assert!(is_on_disk(&text), "{text}");
     }
 }

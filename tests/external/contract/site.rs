@@ -32,6 +32,7 @@ const SHOUT: Question<String, String> = Question::new("shout");
 #[tokio::main(worker_threads = 4)]
 async fn main() {
     let builder = Node::builder("contract")
+        .memory_only()
         .authenticate(async |request: Parts| {
             let token = token_of(&request).unwrap_or_default();
             match fs::read_to_string(format!("status-{token}")) {

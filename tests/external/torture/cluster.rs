@@ -20,7 +20,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::network::{Cut, Network};
+use crate::{
+    network::{Cut, Network},
+    power,
+};
 
 /// Which topic all is about.
 const PATH: &str = "/chat/torture";
@@ -41,7 +44,8 @@ const LINES: usize = 200;
 pub(crate) struct Cluster {
     dir: TempDir,
     name: String,
-    store: bool,
+    /// The library that makes the syncs of the nodes slow, if they have stores.
+    slow_disk: Option<PathBuf>,
     /// The network of its own that it is in; without, the nodes share the loopback interface.
     network: Option<Network>,
     nodes: Vec<Node>,
@@ -80,8 +84,9 @@ impl Cluster {
         if !cfg!(target_os = "linux") {
             reserved.clear(); // Elsewhere they would keep the nodes out too.
         }
+        let slow_disk = store.then(|| power::build_slow_disk(dir.path())).transpose()?;
         let mut cluster =
-            Self { dir, name, store, network, nodes: Vec::new(), _reserved: reserved };
+            Self { dir, name, slow_disk, network, nodes: Vec::new(), _reserved: reserved };
         for (at, http) in addrs.into_iter().enumerate() {
             let node = cluster.spawn(program, at, http).await?;
             cluster.nodes.push(node);
@@ -109,12 +114,16 @@ impl Cluster {
         self.nodes[node].process.kill().await
     }
 
+    /// Cuts the power of all nodes.
     pub(crate) async fn kill_all(&mut self) -> io::Result<()> {
         for node in &mut self.nodes {
             node.process.start_kill()?;
         }
         for node in &mut self.nodes {
             node.process.wait().await?;
+        }
+        for node in 0..self.len() {
+            power::discard_unsynced(&self.store(node))?;
         }
         Ok(())
     }
@@ -188,6 +197,10 @@ impl Cluster {
         }
     }
 
+    fn store(&self, node: usize) -> PathBuf {
+        self.dir.path().join(format!("store-{node}"))
+    }
+
     fn is_whole(&self, description: &Value) -> bool {
         let members = description["members"].as_array().map(Vec::as_slice).unwrap_or_default();
         let knows = |node: &Node| members.iter().any(|member| member["id"] == node.id.as_str());
@@ -212,8 +225,8 @@ impl Cluster {
         }
         command.args(["--http", &http.to_string(), "--cluster", &self.name, "--secret"]);
         command.arg(self.dir.path().join("secret"));
-        if self.store {
-            command.arg("--store").arg(self.dir.path().join(format!("store-{at}")));
+        if let Some(slow_disk) = &self.slow_disk {
+            command.env("LD_PRELOAD", slow_disk).arg("--store").arg(self.store(at));
         }
         command.env("XDG_RUNTIME_DIR", self.dir.path()).kill_on_drop(true);
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

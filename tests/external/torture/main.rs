@@ -27,6 +27,7 @@ mod cluster;
 mod judge;
 mod network;
 mod notes;
+mod power;
 
 use std::{collections::HashMap, error::Error, path::PathBuf, process::ExitCode, time::Duration};
 
@@ -91,7 +92,7 @@ enum Fault {
     Drain,
     /// One is stopped for some seconds, and goes on.
     Stop,
-    /// All are killed at once, and started again.
+    /// The power of all is cut, which discards what they have not synced. They are started again.
     All,
     /// Some of them do not reach each other for some seconds, one way or both.
     Partition,

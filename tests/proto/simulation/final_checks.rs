@@ -144,7 +144,7 @@ impl World {
                     continue;
                 }
                 if self.truth.has_perished(id) {
-                    lost.insert((Excuse::OnlyCopyLost, id));
+                    lost.extend(self.truth.safe.excuse_for(id).map(|excuse| (excuse, id)));
                 } else if self.truth.has_perished(promise.by) {
                     lost.insert((Excuse::JoinLost, promise.by));
                 } else {

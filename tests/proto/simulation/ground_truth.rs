@@ -12,7 +12,10 @@ use exosphere::{
     proto::{Entry, Gap, Membership, Position, PushQueue, Recipients, Replica, Stamp},
 };
 
-use super::{Checked, maps::MapWrite, push_records::Pushes, scheduled::Scheduled, violated};
+use super::{
+    Checked, maps::MapWrite, push_records::Pushes, safety::SafePoints, scheduled::Scheduled,
+    violated,
+};
 use crate::excuses::ExcuseCounts;
 
 /// A published message, and the sessions to which it was promised.
@@ -83,6 +86,7 @@ pub(super) struct GroundTruth {
     steps: BTreeMap<(TopicName, SessionId), Vec<JoinOrLeave>>,
     pub(super) received: BTreeMap<SessionId, Received>,
     pub(super) pushes: Pushes,
+    pub(super) safe: SafePoints,
     /// The messages that were published with each key.
     pub(super) keyed: BTreeMap<Cause, Vec<MessageId>>,
     /// The messages that nodes were to publish later.

@@ -12,6 +12,7 @@ use exosphere::{
 use super::{
     Checked,
     push_records::{PushRecord, Pushes},
+    safety::excuse_for_losing,
     violated,
     world::{PlannedEvent, World, short},
 };
@@ -348,8 +349,9 @@ impl World {
                 let text = format!("{key} of {} died with n{node}: {pushed:?}", short(session));
                 return violated("S1 kept", text);
             }
-            if is_last {
-                self.seen.excused_losses.cover(Excuse::AllCopiesCrashed);
+            let excuse = excuse_for_losing(pushed.copies.unwrap_or(0));
+            if is_last && self.promises_safety() {
+                self.seen.excused_losses.cover(excuse);
             }
         }
         Ok(())
@@ -419,7 +421,9 @@ impl World {
                 if !(has_perished && self.truth.closed.contains(&session)) {
                     return violated("S1 kept", text(&format!("effect {index} is gone")));
                 }
-                excused.cover(Excuse::OnlyCopyLost);
+                if self.promises_safety() {
+                    excused.cover(excuse_for_losing(pushed.copies.unwrap_or(0)));
+                }
             }
         }
         Ok(())

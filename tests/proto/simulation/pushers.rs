@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use exosphere::{
     Message,
     id::{Cause, MessageId, NodeId, PushKey, Seq, TopicName},
-    proto::{Durability, Entry, Push, PushQueue, StoredPush, dice::Dice},
+    proto::{Entry, Push, PushQueue, StoredPush, dice::Dice},
 };
 
 use super::{
@@ -22,9 +22,6 @@ const WINDOW: usize = 8;
 
 /// How long a client waits for an acknowledgement before it sends again.
 const SEND_AGAIN: Micros = 2 * SECOND;
-
-/// Maximum time until a death is noticed, and until acknowledgements from before it are written.
-const NOTICED_WITHIN: Micros = 6 * SECOND;
 
 /// Maximum number of causes that a client remembers.
 const REMEMBERED: usize = 1_024;
@@ -257,29 +254,9 @@ impl World {
             inbox.is_some_and(|inbox| inbox.has(key, now))
         };
         let stored = self.alive().iter().filter(|other| has(other)).count();
-        // The node may still count nodes that have died recently.
-        let is_late = |died: Micros| died + NOTICED_WITHIN > self.now;
-        let unnoticed = self.nodes.iter().filter(|node| node.died_at.is_some_and(is_late)).count();
-        let was_paused = self.nodes[node].paused_until + NOTICED_WITHIN > self.now;
-        let is_over = was_paused || self.truth.closed.contains(&session);
-        let wanted = match self.faults.limits.durability {
-            Durability::Replicated(wanted) => {
-                let live = |other: &usize| {
-                    *other != node
-                        && !self.nodes[*other].leaving
-                        && self.has_been_live(node, *other)
-                        && !self.was_late_newcomer(node, *other)
-                };
-                1 + wanted.min((0..self.nodes.len()).filter(live).count())
-            }
-            _ => 1,
-        };
         self.say(|| format!("n{node} acknowledges {key} of {} on {nodes}", short(session)));
-        if !is_over && (nodes > stored + unnoticed || nodes < wanted) {
-            let text = format!(
-                "n{node} says that {key} is on {nodes} nodes: it is on {stored}, {wanted} are needed"
-            );
-            return violated("S1 kept", text);
+        if !self.truth.closed.contains(&session) {
+            self.check_copies(node, &key.to_string(), nodes, stored)?;
         }
         if let Some(pushed) = self.truth.pushes.get_mut(session, key) {
             (pushed.copies, pushed.died) = (Some(nodes), nodes.saturating_sub(stored));

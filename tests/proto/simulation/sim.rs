@@ -25,6 +25,7 @@
 //! |---|---|
 //! | S0 recipients | no session receives a message that is not for it |
 //! | S1 kept | a push is stored on as many nodes as its acknowledgement says |
+//! | | what a node takes for safe is on its disk, and on a peer if one has caught up |
 //! | | it is lost only if that many nodes die |
 //! | S2 once | no node handles a push that it knows to be handled |
 //! | | a push begins only once |
@@ -99,6 +100,7 @@ mod push_latency;
 mod push_records;
 mod pushers;
 mod receipts;
+mod safety;
 mod scheduled;
 mod stores;
 mod subscribers;

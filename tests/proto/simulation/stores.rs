@@ -18,7 +18,7 @@ use crate::driver::Store;
 pub(super) struct Disk {
     store: Store,
     /// The operations that the store has.
-    stored: Position,
+    pub(super) stored: Position,
     /// The nodes that have had it, the latest first.
     pub(super) writers: Vec<NodeId>,
     is_writing: bool,

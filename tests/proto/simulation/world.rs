@@ -424,6 +424,7 @@ impl World {
         self.truth.recover(core.replica().known());
         self.note_map_events(node);
         self.check_verdicts(node)?;
+        self.check_safe_point(node)?;
         self.check_node(node)
     }
 
@@ -545,7 +546,7 @@ impl World {
                 }
                 Ok(())
             }
-            CoreEvent::LastWords { key, batch } => self.write_last_words(node, key, *batch),
+            CoreEvent::LastWords { key, batch, .. } => self.write_last_words(node, key, *batch),
             CoreEvent::Pushed { session, .. } => {
                 self.queue_push(node, session.id, PushQueue::Session);
                 Ok(())

@@ -116,6 +116,7 @@ impl Run {
     fn note(&self, channel: &str, users: &[&str], what: &str) -> (String, u64) {
         let text = format!("{} {what}", self.call);
         self.site.lock().emit(channel, users, &text, self.caller.cluster().node());
+        self.site.lock().attribute(&text, &self.call);
         (text, 0)
     }
 }

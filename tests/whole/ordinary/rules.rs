@@ -2,7 +2,7 @@
 //!
 //! - **once:** no user hears an event twice, or one that is for another user.
 //! - **kept:** each user hears each event, or gets a gap after it. Only a later value may replace a last value.
-//! - **gap:** there is no gap where the runs of a handler emit the same data, or have keys.
+//! - **gap:** there is no gap where the runs of a handler emit the same data, or have keys, unless a second run emits nothing.
 //! - **run:** a call does not run again once a whole cluster has had a second since its answer.
 //! - **presence:** all users stay listed, except in a partition.
 //!
@@ -64,12 +64,22 @@ pub(super) struct Record {
 
 #[derive(Default)]
 struct Call {
+    channel: String,
     runs: Vec<NodeId>,
+    /// True if the last run has emitted something.
+    has_emitted: bool,
     answered_at: Option<Duration>,
     is_settled: bool,
 }
 
+impl Call {
+    fn has_silent_second_run(&self) -> bool {
+        !self.has_emitted && self.runs.first() != self.runs.last()
+    }
+}
+
 struct Emitted {
+    call: Option<String>,
     channel: String,
     is_private: bool,
     unheard_by: BTreeSet<String>,
@@ -94,14 +104,19 @@ impl Record {
         self.calls[call].runs.len() < 3 && self.dice.happens(120)
     }
 
+    pub(super) fn call(&mut self, name: &str, channel: &str) {
+        self.calls.insert(name.to_owned(), Call { channel: channel.to_owned(), ..Call::default() });
+    }
+
     pub(super) fn begin_run(&mut self, name: &str, node: NodeId) {
-        let call = self.calls.entry(name.to_owned()).or_default();
+        let call = self.calls.get_mut(name).unwrap();
         let counted = match call.runs.last() {
             None => "runs",
             Some(last) if *last == node => "retries",
             Some(_) => "inherited",
         };
         call.runs.push(node);
+        call.has_emitted = false;
         self.log.step(counted, format!("{node} runs {name}"));
         self.log.check(!call.is_settled, format!("run: {name} runs long after its answer"));
     }
@@ -121,8 +136,15 @@ impl Record {
         }
     }
 
+    /// Notes that an event is one of a call.
+    pub(super) fn attribute(&mut self, text: &str, call: &str) {
+        self.events.get_mut(text).unwrap().call = Some(call.to_owned());
+        self.calls.get_mut(call).unwrap().has_emitted = true;
+    }
+
     pub(super) fn emit(&mut self, channel: &str, users: &[&str], text: &str, node: NodeId) {
         let emitted = self.events.entry(text.to_owned()).or_insert_with(|| Emitted {
+            call: None,
             channel: channel.to_owned(),
             is_private: users.len() == 1,
             unheard_by: users.iter().map(ToString::to_string).collect(),
@@ -140,7 +162,9 @@ impl Record {
     pub(super) fn gap(&mut self, user: &str, channel: &str) {
         self.last_gaps.insert((user.to_owned(), channel.to_owned()), self.log.now());
         self.log.step("gaps", format!("{user} gets a gap in {channel}"));
-        self.log.check(channel == UNDECIDABLE, format!("gap: {user} gets one in {channel}"));
+        let is_in_doubt = |call: &Call| call.channel == channel && call.has_silent_second_run();
+        let has_cause = channel == UNDECIDABLE || self.calls.values().any(is_in_doubt);
+        self.log.check(has_cause, format!("gap: {user} gets one in {channel}"));
     }
 
     pub(super) fn see_presence(&mut self, user: &str, room: &str, count: usize) {
@@ -150,7 +174,7 @@ impl Record {
 
     /// Checks that no event is missing, and forgets the gaps, so that they cover no later event.
     pub(super) fn check_kept(&mut self) {
-        for (text, Emitted { channel, is_private, unheard_by, by }) in &mut self.events {
+        for (text, Emitted { call, channel, is_private, unheard_by, by }) in &mut self.events {
             let keeps = self.rooms.get(channel.as_str()).map(|room| room.keeps);
             let may_be_replaced = keeps == Some(Keeps::LastValue) && !*is_private;
             let survives = |(node, at): &&(NodeId, Duration)| {
@@ -159,10 +183,11 @@ impl Record {
             for user in std::mem::take(unheard_by) {
                 let gap = self.last_gaps.get(&(user.clone(), channel.clone()));
                 let what = format!("kept: {user} misses {text} in {channel}");
-                match by.iter().find(survives) {
+                let emits_others = call.as_ref().is_some_and(|call| self.calls[call].has_emitted);
+                match by.iter().find(survives).or(by.last().filter(|_| !emits_others)) {
                     _ if may_be_replaced => {}
                     Some((_, at)) => self.log.check(gap.is_some_and(|gap| gap >= at), what),
-                    None => self.log.excuse(Excuse::OnlyCopyLost, text, what),
+                    None => self.log.excuse(Excuse::LeftOutBySecondRun, text, what),
                 }
             }
         }

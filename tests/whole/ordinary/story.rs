@@ -77,6 +77,7 @@ impl Story {
     fn call(&mut self, device: usize, room: &str, handler: &'static str) {
         self.call_count += 1;
         let name = format!("{handler}{}-{}", self.call_count, USERS[device]);
+        self.site.lock().call(&name, room);
         let (site, room) = (self.site.clone(), self.devices[device].rooms[room].clone());
         let calling = self.calls.track_future(async move {
             match room.call_within::<()>(handler, &name, 30 * SECOND).await {

@@ -184,19 +184,29 @@ impl Record {
         }
     }
 
-    /// Excuses the loss of what a killed node has published, unless a survivor has it. Each node counts once, because
-    /// one that dies while it is cut off takes dozens of messages with it.
-    pub(super) fn lose(&mut self, killed: NodeId, has_survived: impl Fn(MessageId) -> bool) {
+    /// Records the loss of what a killed node has published, unless a survivor has it. That breaks no promise from
+    /// `first_unsafe` on. Before that, it needs the excuse that the node `was_cut_off`, which counts once for each node.
+    pub(super) fn lose(
+        &mut self,
+        first_unsafe: MessageId,
+        was_cut_off: bool,
+        has_survived: impl Fn(MessageId) -> bool,
+    ) {
+        let killed = first_unsafe.origin;
         for (number, message) in self.messages.iter().enumerate() {
-            if message.id.origin == killed && !has_survived(message.id) {
-                self.steps.excuse(
-                    Excuse::OnlyCopyLost,
-                    killed,
-                    format!("message {number} may be lost"),
-                );
-                for client in &mut self.clients {
-                    client.owed.remove(&number);
+            if message.id.origin != killed || has_survived(message.id) {
+                continue;
+            }
+            if message.id.seq < first_unsafe.seq {
+                let what = format!("all: message {number} was safe, and is lost");
+                if was_cut_off {
+                    self.steps.excuse(Excuse::OnlyCopyLost, killed, what);
+                } else {
+                    self.steps.check(false, what);
                 }
+            }
+            for client in &mut self.clients {
+                client.owed.remove(&number);
             }
         }
     }

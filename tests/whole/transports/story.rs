@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use exosphere::{MessageId, Node, Receipt};
+use exosphere::{MessageId, Node, Receipt, proto::Reach};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -237,6 +237,7 @@ impl Story {
     async fn kill(&self, machine: usize) {
         let cluster = &self.site.cluster;
         let node = cluster.node(machine).id();
+        let safe_until = cluster.node(machine).look(|core| core.safe_until(Reach::Copies));
         cluster.crash(machine);
         let at = self.site.record().steps.now();
         self.site.record().steps.step("kills", format!("node {node} is killed"));
@@ -246,9 +247,8 @@ impl Story {
         let has = |machine: usize, id: MessageId| {
             cluster.node(machine).look(|core| core.replica().applied().get(node) > id.seq)
         };
-        self.site
-            .record()
-            .lose(node, |id| cluster.running().into_iter().any(|other| has(other, id)));
+        let has_survived = |id| cluster.running().into_iter().any(|other| has(other, id));
+        self.site.record().lose(MessageId::new(node, safe_until), self.is_cut.get(), has_survived);
     }
 
     /// Cuts a node off, so that its clients get ahead of the other nodes, and theirs ahead of it. It may die meanwhile.

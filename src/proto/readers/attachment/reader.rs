@@ -9,6 +9,7 @@ use crate::{
     id::{MessageId, SessionId},
     proto::{
         Cursor, Position, TopicKey, TopicLog, TopicState,
+        pushing::held_answers::HeldAnswers,
         readers::{
             batch::{Batch, Budget},
             confirmation::OwedMarks,
@@ -92,6 +93,7 @@ impl Reader {
         &mut self,
         session: SessionId,
         topic: &TopicState,
+        answers: &HeldAnswers,
         left: &mut Budget,
         batch: &mut Batch,
     ) -> ReadOutcome {
@@ -112,6 +114,9 @@ impl Reader {
             && let Some(mut next) = self.log.peek(&topic.log)
         {
             let entry = next.entry;
+            if answers.holds(entry.id()) && topic.name.is_private() {
+                break;
+            }
             if self.until.as_ref().is_some_and(|until| !until.covers(entry.place())) {
                 self.log.leave_out(&next); // The session may join again and then need this message.
                 continue;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::Peers;
 use crate::{
-    id::NodeId,
+    id::{NodeId, Seq},
     proto::{Durability, Replica, replication::newcomer::Newcomer},
 };
 
@@ -19,16 +19,15 @@ impl Peers {
         self.plan_newcomer_timeout();
     }
 
-    /// Marks the newcomers whose time is up as late. Returns whether there may have been any.
-    pub(crate) fn try_time_out_newcomers(&mut self, now: Instant) -> bool {
+    /// Marks the newcomers whose time is up as late.
+    pub(crate) fn time_out_newcomers(&mut self, now: Instant) {
         if self.newcomer_timeout.is_none_or(|due| now < due) {
-            return false;
+            return;
         }
         for newcomer in self.all.values_mut().filter_map(|peer| peer.newcomer.as_mut()) {
             newcomer.handle_timeout(now);
         }
         self.plan_newcomer_timeout();
-        true
     }
 
     /// Returns when the next newcomer becomes late.
@@ -43,6 +42,14 @@ impl Peers {
         let awaited =
             newcomers.filter(|newcomer| is_strict || !newcomer.is_some_and(Newcomer::is_late));
         awaited.take(durability.peers()).count()
+    }
+
+    /// Returns up to where all live peers have stored this node's journal, except late newcomers. Returns `None` if there
+    /// are no others.
+    pub(crate) fn stored_on_all_awaited(&self) -> Option<Seq> {
+        let awaited =
+            self.live().filter(|peer| !peer.newcomer.as_ref().is_some_and(Newcomer::is_late));
+        awaited.map(|peer| peer.have.get(self.own)).min()
     }
 
     /// Returns until when the sessions of nodes that were taken for dead must not expire. Such a node may be the late

@@ -40,6 +40,7 @@ fn an_outcome_needs_no_message_and_outlasts_its_node() {
     assert_eq!(nodes.private_messages(2), 0);
 
     nodes.kill(1);
+    nodes.pass(3 * SECOND, SECOND / 10); // It waits for its only peer to return.
     let second = nodes.attach(2);
 
     assert_eq!(nodes.texts(2, second, 9), ["one"]);
@@ -123,6 +124,7 @@ fn a_snapshot_has_the_unconfirmed_outcomes() {
     nodes.start(2);
     nodes.pass(SECOND, SECOND / 10);
     nodes.kill(1);
+    nodes.pass(3 * SECOND, SECOND / 10);
     let second = nodes.attach(2);
 
     assert_eq!(nodes.texts(2, second, 9), ["one", "two"]);
