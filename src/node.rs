@@ -361,7 +361,7 @@ impl Node {
             let messages = match self.store_state() {
                 None => not_handed_over.max(self.report_stranded_pushes()),
                 Some(StoreState::Closed) => 0,
-                Some(_) => self.count_unreplicated_messages(),
+                Some(_) => not_handed_over.max(self.count_last_copies()),
             };
             if messages > 0 {
                 warn!(

@@ -119,6 +119,12 @@ pub(crate) enum OpenError {
     /// The directory has unrelated files. Use a directory that is empty or does not exist.
     #[error("the directory has files in it and is not a store: it has {file:?}")]
     Foreign { file: String },
+    /// The file that names the store's version and cluster cannot be read. Only an operator knows whose store it is.
+    #[error(
+        "exosphere.store is damaged: if this is a store of the cluster {cluster:?}, write these two lines into that file: \
+        \"exosphere store 1\" and {cluster:?}"
+    )]
+    DamagedIdentity { cluster: String },
     /// Stored data cannot be read, and no peer has it.
     #[error(
         "{file} is damaged or missing, and no running node has its data: start the other nodes first, or restore a \
@@ -126,10 +132,12 @@ pub(crate) enum OpenError {
     )]
     Damaged { file: String },
     /// The store belongs to another cluster. Use another directory.
-    #[error("the directory is the store of the cluster {cluster:?}")]
+    #[error("the directory is the store of the cluster {cluster:?}, says its file exosphere.store")]
     OtherCluster { cluster: String },
     /// The store has a newer format. Use the version that wrote it, or another directory.
-    #[error("a later version wrote the store, and this version cannot read it")]
+    #[error(
+        "a later version wrote the store, and this version cannot read it, says its file exosphere.store"
+    )]
     Version,
     #[error(transparent)]
     Io(#[from] io::Error),

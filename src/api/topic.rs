@@ -513,7 +513,7 @@ pub enum PublishError {
     /// This node sees too few members of its cluster, is catching up with it, or cannot write to its store. Another node
     /// may take the message, and so may this one later. A call whose handler returns this runs again on a node that is ready.
     #[error(
-        "this node is cut off from most of its cluster, is catching up with it, or cannot write to its store: use another node, or try again later"
+        "this node takes no work now, and its `/healthz` says why: its store has failed, or it is cut off from most of its cluster or catching up with it. Use another node, or try again later"
     )]
     NotReady,
     /// This node has made the change, but has stopped or has waited in vain before it was [safe](crate::Durability). It may

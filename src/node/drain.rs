@@ -262,13 +262,14 @@ impl Node {
         by_topic.values().sum()
     }
 
-    /// Returns how many messages and pushes no peer is known to keep after this node has stopped.
-    pub(super) fn count_unreplicated_messages(&self) -> usize {
-        let is_last = self.is_last_node();
-        self.inner.hub.read(|core| {
-            let all = if is_last { core.replica().topics().messages() } else { 0 };
-            core.unreplicated_count().max(all)
-        })
+    /// Returns how many messages and pushes end with this node, because it is the last one.
+    pub(super) fn count_last_copies(&self) -> usize {
+        if !self.is_last_node() {
+            return 0;
+        }
+        self.inner
+            .hub
+            .read(|core| core.unreplicated_count().max(core.replica().topics().messages()))
     }
 
     /// Starts to drain the node, and returns at once, so that the operator's request can be answered first.

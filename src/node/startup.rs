@@ -18,7 +18,7 @@ use crate::{
     hub::{Hub, Incident, StoreWriter, member_facts},
     id::NodeId,
     license::{LicenseSettings, SavedLicenses},
-    proto::{Core, Impediment, Position, wire::Frame},
+    proto::{Core, Impediment, Op, Position, wire::Frame},
     store::{Directory, DiskStore, Loaded, OpenError, Recovered, licenses, recover, writers},
 };
 
@@ -35,9 +35,17 @@ pub(super) struct LoadedStore {
     path: PathBuf,
     /// The nodes that have written its files, the latest first.
     writers: Vec<NodeId>,
-    /// Covers the operations that follow lost ones in its journals.
-    beyond_loss: Position,
+    beyond_loss: BeyondLoss,
     licenses: licenses::Contents,
+}
+
+/// The intact operations that follow lost ones in a store's journals.
+#[derive(Default)]
+struct BeyondLoss {
+    /// Covers all of them.
+    position: Position,
+    /// Those that write to maps, which mean something without the lost ones.
+    writes: Vec<Op>,
 }
 
 impl LoadedStore {
@@ -93,10 +101,11 @@ impl LoadedStore {
         let why = match &self.recovered.lost_in {
             None => "the other files have all of its data",
             Some(file) if accepted == Some(file) => {
-                hub.with(|core, now| core.accept_loss(now));
+                let writes = std::mem::take(&mut self.beyond_loss.writes);
+                hub.with(|core, now| core.accept_loss(writes, now));
                 "its loss was accepted, and all readers get a gap"
             }
-            Some(file) if !try_take_from_peer(&self.beyond_loss, hub).await => {
+            Some(file) if !try_take_from_peer(&self.beyond_loss.position, hub).await => {
                 return Err(self.failure(OpenError::Damaged { file: file.clone() }));
             }
             Some(_) => "a peer had its data",
@@ -138,13 +147,13 @@ async fn try_take_from_peer(stored: &Position, hub: &Hub) -> bool {
     true
 }
 
-/// Replays the store's checkpoint and journals into the core. Returns also the position after the operations that did not fit.
+/// Replays the store's checkpoint and journals into the core.
 fn load(
     directory: &Directory,
     core: &mut Core,
     now: Instant,
-) -> std::io::Result<(Recovered, Position)> {
-    let mut unfit = Position::new();
+) -> std::io::Result<(Recovered, BeyondLoss)> {
+    let mut unfit = BeyondLoss::default();
     // The closure returns whether the core could use the item. It can always use a checkpoint.
     let recovered = recover(directory, |loaded| match loaded {
         Loaded::Checkpoint(parts) => {
@@ -152,10 +161,17 @@ fn load(
             true
         }
         Loaded::Record(frame) => {
-            let id = if let Frame::Operation { id, .. } = frame { Some(id) } else { None };
+            let (id, write) = match &frame {
+                Frame::Operation { id, op: op @ Op::MapWritten { .. }, .. } => {
+                    (Some(*id), Some(op.clone()))
+                }
+                Frame::Operation { id, .. } => (Some(*id), None),
+                _ => (None, None),
+            };
             let fits = core.load(frame, now);
             if let Some(id) = id.filter(|_| !fits) {
-                unfit.pass(id);
+                unfit.position.pass(id);
+                unfit.writes.extend(write);
             }
             fits
         }
@@ -172,11 +188,15 @@ fn load(
 /// Logs how many records the store has loaded. Warns of ends that were ignored (`cuts`), and of records
 /// that were skipped because they depend on lost ones (`unfit`).
 fn log_recovery(recovered: &Recovered) {
-    let Recovered { records, unfit, cuts, .. } = recovered;
+    let Recovered { records, unfit, cuts, damaged, .. } = recovered;
     info!(records, "loaded the store");
     // A full disk leaves empty files behind.
     for cut in cuts.iter().filter(|cut| cut.bytes > 0) {
-        warn!(%cut, "a store file is damaged or incomplete");
+        if damaged.contains(&cut.file) {
+            warn!(%cut, "a store file is damaged");
+        } else {
+            warn!(%cut, "a store file ends with a torn write, as after a power cut");
+        }
     }
     if *unfit > 0 {
         warn!("skipped {unfit} store records that depend on lost ones; other nodes may have them");

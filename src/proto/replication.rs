@@ -13,5 +13,6 @@ pub(super) mod peers;
 pub(super) mod record_key;
 pub(super) mod recorder;
 pub(super) mod records;
+mod saves;
 pub(super) mod snapshot;
 pub(super) mod uptime;

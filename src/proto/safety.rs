@@ -1,7 +1,7 @@
 //! [`SafePoint`]: up to where this node's journal is safe, and who waits for that. Nothing is reported as done before.
 //!
-//! An operation is *safe* once a peer has it, if one has caught up, and once this node's disk has it, if there is a store.
-//! All who wait share the peer's confirmation and the disk's sync.
+//! An operation is *safe* once a peer has it, if one has caught up, and once the disks of both have it, if they have stores.
+//! All who wait share the peer's confirmation and the disks' syncs.
 //!
 //! # Invariants
 //!

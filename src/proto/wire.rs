@@ -131,6 +131,7 @@ mod kind {
     pub(super) const DONOR: u8 = 56;
     #[cfg(feature = "node")]
     pub(super) const STORE_MARK: u8 = 57;
+    pub(super) const SAVED: u8 = 58;
 }
 
 /// Splits frames off a stream of bytes, which may arrive in any pieces.

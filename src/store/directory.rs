@@ -203,12 +203,12 @@ fn read_identity(path: &Path) -> io::Result<Option<String>> {
 /// Checks that the identity file belongs to a store of this version and of `cluster`.
 fn check_identity(identity: &str, cluster: &str) -> Result<(), OpenError> {
     let title = identity.split_once('\n').and_then(|(title, rest)| {
-        let version = title.strip_prefix(TITLE)?;
+        let version = title.strip_prefix(TITLE)?.parse::<u16>().ok()?;
         Some((version, rest.strip_suffix('\n')?))
     });
     match title {
-        None => Err(OpenError::Foreign { file: IDENTITY.to_owned() }),
-        Some((version, _)) if *version != VERSION.to_string() => Err(OpenError::Version),
+        None => Err(OpenError::DamagedIdentity { cluster: cluster.to_owned() }),
+        Some((version, _)) if version != VERSION => Err(OpenError::Version),
         Some((_, named)) if named != cluster => {
             Err(OpenError::OtherCluster { cluster: named.to_owned() })
         }
@@ -288,8 +288,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(IDENTITY), "exosphere store 2\nchat\n").unwrap();
         assert!(matches!(Directory::open(dir.path(), "chat"), Err(OpenError::Version)));
-        fs::write(dir.path().join(IDENTITY), "exosphere stor").unwrap();
-        assert!(matches!(Directory::open(dir.path(), "chat"), Err(OpenError::Foreign { .. })));
+    }
+
+    #[test]
+    fn the_error_for_any_flipped_bit_of_the_identity_names_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let intact = *b"exosphere store 1\nchat\n";
+        for bit in 0..8 * intact.len() {
+            let mut damaged = intact;
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            fs::write(dir.path().join(IDENTITY), damaged).unwrap();
+            let error = Directory::open(dir.path(), "chat").unwrap_err().to_string();
+            assert!(error.contains(IDENTITY) && !error.contains("not a store"), "{error}");
+        }
+        fs::write(dir.path().join(IDENTITY), intact).unwrap();
+        Directory::open(dir.path(), "chat").unwrap();
     }
 
     #[test]

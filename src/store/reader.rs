@@ -66,10 +66,10 @@ pub(crate) fn recover(
         }
     }
     if base > 0 && !found.contains(&(FileKind::Journal, base)) {
-        recovered.lost_in.get_or_insert(name_of(FileKind::Journal, base));
+        recovered.lost_in.get_or_insert_with(|| name_of(FileKind::Journal, base));
     }
     if replaced_until < newest {
-        recovered.lost_in.get_or_insert(name_of(FileKind::Checkpoint, newest));
+        recovered.lost_in.get_or_insert_with(|| name_of(FileKind::Checkpoint, newest));
     }
     Ok(recovered)
 }

@@ -66,7 +66,7 @@ async fn a_node_with_a_damaged_journal_starts_only_once_the_loss_is_accepted_and
 
     let variable = ("EXOSPHERE_ACCEPT_LOSS".into(), "1.journal".into());
     let second = stored(&place, "store").with_variables(vec![variable]).start().await.unwrap();
-    assert!((1..100).contains(&count(&second).await) && warns_of_damage(&second, "1.journal"));
+    assert!((99..=100).contains(&count(&second).await) && warns_of_damage(&second, "1.journal"));
     relay.switch(support::serve(&second).port());
     let until_gap = async { while !matches!(lines.next().await, Err(ListenError::Gap)) {} };
     within(TIMEOUT, "the reader gets a gap", until_gap).await;

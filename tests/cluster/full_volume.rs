@@ -102,6 +102,31 @@ async fn a_node_with_a_full_volume_answers_nothing_until_there_is_room() {
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn a_node_with_a_full_volume_leaves_without_a_loss_if_it_has_a_peer() {
+    let place = Place::new("full-leaves");
+    let volume = Volume::new(&place);
+    let node = place.node().store(volume.path.join("store")).start().await.unwrap();
+    let peer = place.node().start().await.unwrap();
+    support::meet([&node, &peer]).await;
+    fs::write(volume.path.join("filler"), vec![0; 4 << 20]).unwrap_err();
+    while try_store(&node).await {}
+    let map = peer.topic("/map").unwrap().map();
+    let keep_writing = async {
+        for value in 0.. {
+            map.set("a", &value).await.unwrap();
+        }
+    };
+
+    tokio::select! {
+        () = keep_writing => {}
+        () = node.shutdown() => {}
+    }
+
+    node.ended().await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn a_full_volume_gets_advice_and_still_takes_a_licence() {
     let place = Place::new("full-licence");
     let (volume, vendor) = (Volume::new(&place), SigningKey::from_bytes([7; 32]));

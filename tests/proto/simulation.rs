@@ -39,13 +39,15 @@ const CEILINGS_OF_REORDERINGS: Ceilings =
     &[(Excuse::NodeDied, 30), (Excuse::Fork, 90), (Excuse::OldStore, 40)];
 
 /// How many lost pushes each excuse may cover in 100 seeds.
-const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 500)];
+const CEILINGS_OF_LOSSES: Ceilings = &[(Excuse::AllCopiesCrashed, 90), (Excuse::OnlyCopyLost, 130)];
 
 /// How many messages and joins may be lost without a gap in 100 seeds.
-const CEILINGS_OF_SILENCES: Ceilings = &[(Excuse::OnlyCopyLost, 500), (Excuse::JoinLost, 5)];
+const CEILINGS_OF_SILENCES: Ceilings =
+    &[(Excuse::AllCopiesCrashed, 20), (Excuse::OnlyCopyLost, 40), (Excuse::JoinLost, 5)];
 
 /// How many effects of closed sessions' pushes may be lost in 100 seeds.
-const CEILINGS_OF_LOST_EFFECTS: Ceilings = &[(Excuse::OnlyCopyLost, 80)];
+const CEILINGS_OF_LOST_EFFECTS: Ceilings =
+    &[(Excuse::AllCopiesCrashed, 10), (Excuse::OnlyCopyLost, 10)];
 
 /// How many effects may arrive after those of later pushes in 100 seeds.
 const CEILINGS_OF_LATE_EFFECTS: Ceilings = &[(Excuse::NodeDied, 2)];

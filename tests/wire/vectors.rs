@@ -106,6 +106,7 @@ pub(crate) fn encode(frame: &Frame) -> Encoded {
         Frame::Goodbye => Encoded::goodbye(),
         Frame::GracePeriods(periods) => Encoded::grace_periods(periods),
         Frame::Donor(donor) => Encoded::donor(*donor),
+        Frame::Saved(until) => Encoded::saved(*until),
         Frame::Confirm => Encoded::confirm(),
         Frame::AnswersQueries => Encoded::answers_queries(),
         Frame::ClaimQuery(query) => Encoded::claim_query(query),
@@ -147,6 +148,7 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         ("claim-answer", Frame::ClaimAnswer(query.answer(position(&[(1, 41)])))),
         ("claim-query", Frame::ClaimQuery(query)),
         ("donor", Frame::Donor(node(2))),
+        ("saved", Frame::Saved(Some(Seq::new(41)))),
         (
             "detour",
             Frame::Detour {

@@ -15,7 +15,8 @@ use crate::{
     hub::{CurrentCall, DryRun, NO_STORE, NotReady, Refusal},
     message::{JsonError, refusal::code},
     proto::{
-        Close, CloseCode, FailedCall, MapCopy, MapRefused, Reach, Refused, wire::maps::EntryName,
+        Close, CloseCode, Core, FailedCall, MapCopy, MapRefused, Reach, Refused,
+        wire::maps::EntryName,
     },
 };
 
@@ -113,9 +114,12 @@ impl<T> TopicMap<T> {
         T: DeserializeOwned,
     {
         let name = EntryName::new(self.topic.name(), &key.to_string());
-        CurrentCall::with_run(|run| run.note_read(name.topic(), name.key()));
-        let value =
-            self.topic.hub.read_current(|core| core.replica().maps().get(&name).cloned()).await?;
+        let read = |core: &Core| match CurrentCall::with_run(|run| core.replaced_entry(run, &name))
+        {
+            Some(Some(replaced)) => replaced.value,
+            _ => core.replica().maps().get(&name).cloned(),
+        };
+        let value = self.topic.hub.read_current(read).await?;
         value.map(|value| parse_value(name.key(), &value)).transpose()
     }
 
@@ -134,11 +138,22 @@ impl<T> TopicMap<T> {
     where
         T: DeserializeOwned,
     {
-        let all_keys = "";
-        CurrentCall::with_run(|run| run.note_read(self.topic.name(), all_keys));
+        let read = |core: &Core| {
+            let replaced =
+                CurrentCall::with_run(|run| core.replaced_entries(run, self.topic.name()));
+            (core.replica().maps().copy_of(self.topic.name()), replaced.unwrap_or_default())
+        };
+        let (copy, replaced) = self.topic.hub.read_current(read).await?;
         let mut entries = BTreeMap::new();
-        for entry in self.topic.copy_of_map().await?.entries() {
+        for entry in copy.entries() {
             entries.insert(entry.key.to_owned(), parse_value(entry.key, entry.value.as_bytes())?);
+        }
+        for entry in replaced {
+            let key = entry.name.key();
+            match entry.value {
+                Some(value) => entries.insert(key.to_owned(), parse_value(key, &value)?),
+                None => entries.remove(key),
+            };
         }
         Ok(entries)
     }

@@ -25,7 +25,7 @@ impl Storage {
 
 impl Builder {
     /// Sets the directory in which this node stores its messages, sessions and maps. The node then says "ok" only once its
-    /// disk has the work, so a power cut of all nodes loses none of it. It creates the directory if it is missing. That
+    /// disk and a peer's have the work, so a power cut of all nodes loses none of it. It creates the directory if it is missing. That
     /// belongs to one cluster, and only one node at a time can use it. Defaults to none.
     ///
     /// A node takes over what it finds in the directory, even if another node stored it. It is a new node all the
@@ -51,7 +51,7 @@ impl Builder {
     }
 
     /// Lets the node start although this file of its [store](Self::store) is damaged, and no peer has its data. What follows
-    /// the damage is lost, and all readers get a gap. The error of the start names the file, such as `7.journal`. No later
+    /// the damage is lost, except for intact writes to maps, and all readers get a gap. The error of the start names the file, such as `7.journal`. No later
     /// file has that name, so this accepts no later loss.
     pub fn accept_loss(mut self, file: impl Into<String>) -> Self {
         self.storage.accepted_loss = Some(file.into());

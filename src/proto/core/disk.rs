@@ -10,7 +10,7 @@ use super::Core;
 use crate::{
     id::{MessageId, Seq},
     proto::{
-        Position, Recorded, Work,
+        Op, Position, Recorded, Work,
         condition::sync_state::Awaited,
         progress::Report,
         replication::disk::Disk,
@@ -100,8 +100,14 @@ impl Core {
         self.refresh_safe_point();
     }
 
-    /// Gives all readers a gap, because a part of the store is lost, and no peer has it.
-    pub fn accept_loss(&mut self, now: Instant) {
+    /// Goes on without a part of the store that no peer has. Repeats the `writes` to maps that have followed it, with their
+    /// own numbers, so that they beat nothing newer. Then gives all readers a gap.
+    pub fn accept_loss(&mut self, writes: Vec<Op>, now: Instant) {
+        for write in writes {
+            if let Op::MapWritten { name, number, value, .. } = write {
+                self.commit(Op::MapWritten { name, number, value, call: None }, now);
+            }
+        }
         let topics = self.replica.topics().iter().map(|(_, topic)| &topic.name);
         for topic in Vec::from_iter(topics.filter(|name| !name.is_private()).cloned()) {
             let _ = self.publish_gap(&topic, &self.id.to_string(), now); // A closed topic has no readers.
@@ -150,6 +156,7 @@ impl Core {
     fn handle_disk_progress(&mut self, now: Instant) {
         self.queues.note_news();
         self.watches.handle_disk(&self.disk);
+        self.peers.report_saves(&self.disk);
         self.advance_safe_point(now);
     }
 

@@ -8,7 +8,9 @@ use crate::{
     message::Message,
     proto::{
         Entry, Reach, Recipients, Time,
-        pushing::repeats::{CallRecord, EarlierEvent, EarlierEvents, EventKind, HandlerRun},
+        pushing::repeats::{
+            CallRecord, EarlierEvent, EarlierEvents, EventKind, HandlerRun, Replaced,
+        },
         wire::{maps::EntryName, marks::OwnKey},
     },
 };
@@ -62,7 +64,7 @@ impl Core {
     /// Makes a handler's write to a map, and returns its operation. Returns `None` if another node has finished the call.
     ///
     /// A write that repeats one of an earlier run changes nothing, and returns that one's operation. But if it has another
-    /// value, which cannot derive from the earlier one, it takes that one's place, unless a later write has.
+    /// value, it takes that one's place, unless a later write has, or it may derive from the earlier one.
     ///
     /// # Errors
     ///
@@ -80,22 +82,19 @@ impl Core {
         }
         let name = EntryName::new(topic, key);
         let none = EarlierEvents::default();
-        let events = match &run.call {
-            CallRecord::Push { session, key } if self.is_handled_elsewhere(*session, key) => {
-                return Ok(None);
-            }
-            CallRecord::Push { session, key } => {
-                self.replica.open_push(*session, key).map_or(&none, |push| &push.events)
-            }
-            CallRecord::Local(events) => events,
-        };
+        if let CallRecord::Push { session, key } = &run.call
+            && self.is_handled_elsewhere(*session, key)
+        {
+            return Ok(None);
+        }
+        let events = self.earlier_events(&run.call).unwrap_or(&none);
         let next_id = MessageId::new(self.id, self.replica.applied().get(self.id));
         let write = EarlierEvent::of_write(next_id, &name, value.map(str::as_bytes));
         let index = run.numbering.next(write.kind, events);
         let id = match events.get(index).copied() {
             Some(earlier)
                 if earlier.checksum == write.checksum
-                    || run.has_read(topic, key)
+                    || !events.replaced.contains_key(&index)
                     || !self.replica.maps().is_last_write(&name, earlier.id) =>
             {
                 self.follow_repeated(earlier.id, now);
@@ -110,8 +109,9 @@ impl Core {
                         self.commit_write(name, value, rank, Some((cause, time)), now)
                     }
                     CallRecord::Local(events) => {
+                        let replaced = Replaced::of(&name, self.replica.maps());
                         let id = self.commit_write(name, value, time, None, now);
-                        events.replace(index, EarlierEvent { id, ..write });
+                        events.add_write(index, EarlierEvent { id, ..write }, replaced);
                         id
                     }
                 }
@@ -126,6 +126,19 @@ impl Core {
         Ok(Some(id))
     }
 
+    /// Returns what a run must read in place of an entry, because it has yet to repeat an earlier run's write to that.
+    pub(crate) fn replaced_entry(&self, run: &HandlerRun, name: &EntryName) -> Option<Replaced> {
+        run.numbering.next_replaced(name, self.earlier_events(&run.call)?).cloned()
+    }
+
+    /// Does the same as [`replaced_entry`](Self::replaced_entry) for all entries of a topic's map.
+    pub(crate) fn replaced_entries(&self, run: &HandlerRun, topic: &TopicName) -> Vec<Replaced> {
+        let written =
+            self.earlier_events(&run.call).into_iter().flat_map(|events| events.replaced.values());
+        let names = written.map(|replaced| &replaced.name).filter(|name| name.topic() == topic);
+        names.filter_map(|name| self.replaced_entry(run, name)).collect()
+    }
+
     /// Gives a channel a gap if a lost node may have run a call, and this node's run has emitted nothing. It may have
     /// found its work done, while the events for that work have died with that node.
     pub(crate) fn end_silent_run(
@@ -137,6 +150,15 @@ impl Core {
     ) {
         if self.may_have_run(session, key) {
             let _ = self.publish_gap_to(channel, &Recipients::Everyone, now); // A closed topic has no readers.
+        }
+    }
+
+    fn earlier_events<'a>(&'a self, call: &'a CallRecord) -> Option<&'a EarlierEvents> {
+        match call {
+            CallRecord::Push { session, key } => {
+                Some(&self.replica.open_push(*session, key)?.events)
+            }
+            CallRecord::Local(events) => Some(events),
         }
     }
 

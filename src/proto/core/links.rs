@@ -158,6 +158,10 @@ impl Core {
             }
             Frame::Needs { all_messages } => peer_state.accepts_batches = !all_messages,
             Frame::Have(have) => self.handle_have(peer, have, now),
+            Frame::Saved(saved) => {
+                peer_state.saved = saved;
+                self.advance_safe_point(now);
+            }
             Frame::Detour { to, from, frame } if to != self.id => {
                 self.peers.pass_on(peer, from, to, Encoded::detour(to, from, frame));
             }
@@ -338,7 +342,7 @@ impl Core {
                         now,
                     );
                 }
-                self.peers.transmit_progress(peer, &self.replica, now)
+                self.peers.transmit_progress(peer, &self.replica, &self.disk, now)
             }
             Lane::Journal => {
                 let source = Source {

@@ -10,8 +10,8 @@ use crate::id::PushKey;
 /// How safely a node stores what it has done, before it says "ok": before it acknowledges or answers a call, and before
 /// `emit` and `set` return.
 ///
-/// Except with [`Local`](Self::Local), a node that has a [store](crate::Builder::store) also waits for its disk, and
-/// accepts nothing while that has failed.
+/// Except with [`Local`](Self::Local), a node that has a [store](crate::Builder::store) also waits for its disk and
+/// theirs, and accepts nothing while that has failed.
 ///
 /// There may be too few peers, or they may still be catching up. The node then goes on as soon as that is certain, which
 /// takes two seconds. Only [`Strict`](Self::Strict) makes no such exception.
@@ -21,7 +21,7 @@ pub enum Durability {
     /// Only in the memory of this node, which waits for nothing. What it has answered is lost if it dies just then, and a
     /// `get` on another node may miss an answered `set`.
     Local,
-    /// In the memory of this many further nodes. The default is one.
+    /// On this many further nodes. The default is one.
     Replicated(usize),
     /// The same as the default, but the node warns if it has no store.
     Disk,

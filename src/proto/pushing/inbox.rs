@@ -37,7 +37,7 @@ use super::{
     handled_keys::HandledKeys,
     outcomes::KeptAnswer,
     queues::{self, PushQueue},
-    repeats::{EarlierEvent, EarlierEvents, EventKind},
+    repeats::{EarlierEvent, EarlierEvents, EventKind, Replaced},
     runner::{PossibleRunners, Runner, Running},
 };
 use crate::{
@@ -127,6 +127,9 @@ impl OpenPush {
         for (&index, &id) in effects {
             if let Some(event) = events.get(index) {
                 self.add_event(index, *event);
+            }
+            if let Some(replaced) = events.replaced.get(&index) {
+                self.events.replaced.entry(index).or_insert_with(|| replaced.clone());
             }
             self.effects.entry(index).or_insert(id);
         }
@@ -243,9 +246,14 @@ impl Inbox {
     }
 
     /// Records a handler's write to a map. It replaces an earlier run's write with the same cause.
-    pub(in crate::proto) fn note_write(&mut self, cause: &Cause, write: EarlierEvent) {
+    pub(in crate::proto) fn note_write(
+        &mut self,
+        cause: &Cause,
+        write: EarlierEvent,
+        replaced: Replaced,
+    ) {
         if let Some(push) = self.find_mut(&cause.key) {
-            push.events.replace(cause.index, write);
+            push.events.add_write(cause.index, write, replaced);
             push.effects.insert(cause.index, write.id);
         }
     }

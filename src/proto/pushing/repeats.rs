@@ -3,17 +3,20 @@
 //! An event repeats an earlier one if its *kind* is the same, and so is its number among the run's events of that kind.
 //! The kind consists of the topic, the recipients and the name. A message that is no named event has the empty name.
 //!
-//! A write to a map counts as an event whose kind consists of the topic and the key.
+//! A write to a map counts as an event whose kind consists of the topic and the key. A run reads the value from before
+//! the earlier writes that it has yet to repeat, so that it takes the same path.
 //!
 //! Kind and number give the index in the event's [`Cause`](crate::id::Cause). So clients recognize a repeat too, if the
 //! node of the second run has not heard of the first.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 
 use crate::{
     id::{MessageId, PushKey, SessionId, TopicName},
     message::Message,
-    proto::{PushFacts, Recipients, tools::inline_map::InlineMap, wire::maps::EntryName},
+    proto::{Maps, PushFacts, Recipients, tools::inline_map::InlineMap, wire::maps::EntryName},
 };
 
 /// How many events of a call that is not stored are remembered. A second run sends the later ones again.
@@ -31,8 +34,6 @@ pub(crate) struct HandlerRun {
     pub(crate) has_new_gap: bool,
     /// True once this run has emitted an event or has written to a map, or has repeated either.
     pub(crate) has_emitted: bool,
-    /// The kinds of the entries that this run has read. The empty key stands for a whole map.
-    reads: BTreeSet<EventKind>,
 }
 
 /// Where the events of a call's runs are recorded.
@@ -55,29 +56,13 @@ impl HandlerRun {
     /// Begins the first run of a call that is not stored.
     pub(crate) fn unstored() -> Self {
         let call = CallRecord::Local(EarlierEvents::default());
-        Self {
-            call,
-            numbering: Numbering::default(),
-            has_new_gap: false,
-            has_emitted: false,
-            reads: BTreeSet::new(),
-        }
+        Self { call, numbering: Numbering::default(), has_new_gap: false, has_emitted: false }
     }
 
     /// Begins the call's next run on this node.
     pub(crate) fn restart(&mut self) {
         self.numbering =
             Numbering { total: self.numbering.total.and(Some(0)), ..Numbering::default() };
-        self.reads.clear();
-    }
-
-    /// Notes that this run has read the entry `key` of a topic's map, or all its entries if that is empty.
-    pub(crate) fn note_read(&mut self, topic: &TopicName, key: &str) {
-        self.reads.insert(EventKind::of_entry(topic, key));
-    }
-
-    pub(in crate::proto) fn has_read(&self, topic: &TopicName, key: &str) -> bool {
-        [key, ""].iter().any(|key| self.reads.contains(&EventKind::of_entry(topic, key)))
     }
 
     /// Counts a message that is never a repeat, because [`Numbering::total`] includes it.
@@ -122,9 +107,18 @@ impl Numbering {
                 return place;
             }
         }
-        // Two of some ten thousand kinds are likely to share an index.
-        let is_own = |index: &u32| earlier.get(*index).is_none_or(|event| event.kind == kind);
-        (0..).map(|attempt| kind.index(number, attempt)).find(is_own).expect("few indices are used")
+        earlier.index_of(kind, number)
+    }
+
+    /// Returns what the earlier write to an entry has replaced that this run would repeat next.
+    pub(in crate::proto) fn next_replaced<'a>(
+        &self,
+        name: &EntryName,
+        earlier: &'a EarlierEvents,
+    ) -> Option<&'a Replaced> {
+        let kind = EventKind::of_entry(name.topic(), name.key());
+        let number = self.counts.get(&kind).copied().unwrap_or(0);
+        earlier.replaced.get(&earlier.index_of(kind, number))
     }
 
     fn next_of_all(&mut self) -> Option<u32> {
@@ -140,6 +134,22 @@ pub(crate) struct EarlierEvents {
     by_index: InlineMap<u32, EarlierEvent>,
     /// The index for each kind and number, of a push whose indices do not follow from those.
     indices: BTreeMap<(EventKind, u32), u32>,
+    /// What each write to a map has replaced, by its index. A snapshot may lack some.
+    pub(in crate::proto) replaced: BTreeMap<u32, Replaced>,
+}
+
+/// An entry of a map, as it was before a handler's write.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(crate) struct Replaced {
+    pub(crate) name: EntryName,
+    pub(crate) value: Option<Bytes>,
+}
+
+impl Replaced {
+    /// Returns what a write to an entry would replace now.
+    pub(in crate::proto) fn of(name: &EntryName, maps: &Maps) -> Self {
+        Self { name: name.clone(), value: maps.get(name).cloned() }
+    }
 }
 
 impl EarlierEvents {
@@ -148,8 +158,17 @@ impl EarlierEvents {
         self.by_index.get_or_insert(index, event);
     }
 
-    pub(in crate::proto) fn replace(&mut self, index: u32, event: EarlierEvent) {
-        *self.by_index.get_or_insert(index, event) = event;
+    /// Records a write, which takes the place of any with its index.
+    pub(in crate::proto) fn add_write(
+        &mut self,
+        index: u32,
+        write: EarlierEvent,
+        replaced: Replaced,
+    ) {
+        if self.get(index).is_none() {
+            self.replaced.insert(index, replaced);
+        }
+        *self.by_index.get_or_insert(index, write) = write;
     }
 
     /// Records that `index` is that of the next event of a kind.
@@ -166,6 +185,13 @@ impl EarlierEvents {
     /// Returns how many events were [counted](Self::count).
     pub(in crate::proto) fn counted(&self) -> usize {
         self.indices.len()
+    }
+
+    /// Returns the index of the event with this number among those of its kind.
+    fn index_of(&self, kind: EventKind, number: u32) -> u32 {
+        // Two of some ten thousand kinds are likely to share an index.
+        let is_own = |index: &u32| self.get(*index).is_none_or(|event| event.kind == kind);
+        (0..).map(|attempt| kind.index(number, attempt)).find(is_own).expect("few indices are used")
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
         Entry, Maps, Position, Recipients, Record, Time,
         limits::REMEMBERED_FOR,
         maps::{Write, order_of},
-        pushing::repeats::EarlierEvent,
+        pushing::repeats::{EarlierEvent, Replaced},
         tools::shared_map::Frozen,
         wire::maps::{EntryName, WriteNumber},
     },
@@ -119,12 +119,12 @@ impl Replica {
             self.maps.try_merge(name, record);
             return;
         }
-        if let Some((cause, _)) = &call
-            && let Some(known) = self.known_mut(cause.session)
-        {
-            known
-                .inbox
-                .note_write(cause, EarlierEvent::of_write(id, name, record.value.as_deref()));
+        if let Some((cause, _)) = &call {
+            let write = EarlierEvent::of_write(id, name, record.value.as_deref());
+            let replaced = Replaced::of(name, &self.maps);
+            if let Some(known) = self.known_mut(cause.session) {
+                known.inbox.note_write(cause, write, replaced);
+            }
         }
         let time = call.map_or_else(|| number.time(id.origin), |(_, time)| time);
         let value = record.value.as_deref().map(String::from_utf8_lossy);

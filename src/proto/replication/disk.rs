@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::{recorder::Recorder, snapshot::Snapshot, uptime::Uptime};
+use super::{recorder::Recorder, saves::Saves, snapshot::Snapshot, uptime::Uptime};
 use crate::{
-    id::Seq,
+    id::{NodeId, Seq},
     proto::{
         Position, Recorded, Replica, Tick, TopicKey, Work, progress::Report, time::Calendar,
         wire::Encoded,
@@ -21,6 +21,7 @@ pub(crate) struct Disk {
     is_stalled: bool,
     checkpoints_made: u64,
     renewal: Renewal,
+    saves: Saves,
     /// How long the cluster has run. A node without a disk counts this too, for the disks of its peers.
     pub(in crate::proto) uptime: Uptime,
 }
@@ -39,6 +40,13 @@ impl Disk {
     /// Returns how far this node's own journal is stored, if the disk works.
     pub(crate) fn durable(&self) -> Option<Seq> {
         self.durable.filter(|_| !self.is_stalled)
+    }
+
+    /// Returns how far a peer's journal is stored. Returns `None` if that peer must not wait for this disk, because it does
+    /// not work, or is catching up by a checkpoint.
+    pub(crate) fn saved_of(&self, peer: NodeId) -> Option<Seq> {
+        let is_current = self.durable().is_some() && !self.recorder.as_ref()?.awaits_checkpoint();
+        is_current.then(|| self.saves.get(peer))
     }
 
     /// Returns whether the node has a disk that does not work.
@@ -68,18 +76,22 @@ impl Disk {
         journal: Seq,
         now: Option<Instant>,
     ) -> Option<Work> {
-        self.recorder.as_mut()?.poll(journal, || {
+        let recorder = self.recorder.as_mut()?;
+        let work = recorder.poll(journal, || {
             self.checkpoints_made += 1;
             self.uptime.handle_checkpoint(now);
             let nothing_stored = Position::new(); // A checkpoint leaves out no message.
             Snapshot::new(replica, self.checkpoints_made, &nothing_stored, now)
-        })
+        })?;
+        self.saves.handle_write(recorder.change_count(), replica.applied());
+        Some(work)
     }
 
     /// Notes that records are stored. This never marks a failed disk as working again.
     pub(crate) fn handle_stored(&mut self, up_to: Recorded) {
         if let Some(recorder) = &mut self.recorder {
             recorder.handle_stored(up_to);
+            self.saves.handle_durable(recorder.durable().count);
             self.durable = self.durable.map(|before| recorder.durable().journal.max(before));
         }
     }
@@ -89,12 +101,14 @@ impl Disk {
         if let Some(recorder) = &mut self.recorder {
             self.renewal.handle_checkpointed(now);
             recorder.handle_checkpointed(bytes);
+            self.saves.handle_durable(recorder.durable().count);
             self.durable = self.durable.max(Some(recorder.durable().journal));
         }
     }
 
     pub(crate) fn handle_failed(&mut self) {
         self.durable = None;
+        self.saves = Saves::default();
         if let Some(recorder) = &mut self.recorder {
             recorder.suspend();
         }

@@ -10,6 +10,7 @@ use super::{
     copies::RoundTrip,
     donor::Donor,
     newcomer::Newcomer,
+    saves::SaveReport,
     snapshot::{IncomingSnapshot, Snapshot},
 };
 use crate::{
@@ -75,6 +76,9 @@ pub(in crate::proto) struct Peer {
     pub(in crate::proto) unreachable: bool,
     /// The position up to which the peer has reported everything as stored.
     pub(in crate::proto) have: Position,
+    /// How much of this node's journal the peer has on its disk. `None` if its memory must do.
+    pub(in crate::proto) saved: Option<Seq>,
+    pub(in crate::proto) save_report: SaveReport,
     /// Set from when the peer joins or returns, until it has caught up with this node.
     pub(in crate::proto) newcomer: Option<Newcomer>,
     /// When the peer last confirmed further operations of this node.
@@ -128,6 +132,12 @@ pub(in crate::proto) struct Peer {
 }
 
 impl Peer {
+    /// Returns up to where the peer keeps the journal of this node, `own`, as safely as it can.
+    pub(super) fn kept_until(&self, own: NodeId) -> Seq {
+        let stored = self.have.get(own);
+        self.saved.map_or(stored, |saved| saved.min(stored))
+    }
+
     /// Returns whether progress reports are due for the peer.
     pub(super) fn awaits_reports(&self) -> bool {
         self.has_changes || !self.unreported_topics.is_empty()

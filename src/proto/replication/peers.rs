@@ -12,7 +12,9 @@ use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
 
-use super::{batching::Batching, copies::Copies, journal::Tails, newcomer::Newcomer, peer::Peer};
+use super::{
+    batching::Batching, copies::Copies, disk::Disk, journal::Tails, newcomer::Newcomer, peer::Peer,
+};
 use crate::{
     id::{MessageId, NodeId, Seq},
     proto::{
@@ -216,9 +218,9 @@ impl Peers {
             .filter(move |&node| self.get(node).is_some_and(|peer| peer.have.covers(id)))
     }
 
-    /// Returns up to where at least `copies` live peers have stored this node's journal.
+    /// Returns up to where at least `copies` live peers have this node's journal: on their disks, if they have stores.
     pub(crate) fn stored_on(&self, copies: usize) -> Seq {
-        let mut ends: SmallVec<_, 8> = self.live().map(|peer| peer.have.get(self.own)).collect();
+        let mut ends: SmallVec<_, 8> = self.live().map(|peer| peer.kept_until(self.own)).collect();
         ends.sort_unstable_by(|a, b| b.cmp(a));
         ends.get(copies - 1).copied().unwrap_or(Seq::FIRST)
     }
@@ -379,6 +381,15 @@ impl Peers {
         }
     }
 
+    /// Schedules a report to each peer that may be waiting for this node's disk.
+    pub(crate) fn report_saves(&mut self, disk: &Disk) {
+        for (&node, peer) in self.all.iter() {
+            if peer.save_report.is_due(disk.saved_of(node)) {
+                self.lanes_due.insert((Lane::Progress, Some(node)));
+            }
+        }
+    }
+
     /// Returns when a peer's [`Lane::Progress`] must be polled next, if anything is due for that peer.
     pub(crate) fn progress_due(&self, peer: NodeId, may_report: bool) -> Option<Instant> {
         let peer_state = self.all.get(&peer).filter(|peer| peer.linked)?;
@@ -391,11 +402,12 @@ impl Peers {
     ///
     /// The confirmation is a `have` frame. If this node's stored position is due, the frame has that position. If the
     /// peer has only asked for a confirmation, it names just the peer's journal and this node's last urgent operation.
-    /// Reports stay queued while their lane is busy.
+    /// A node with a disk first says how much of the peer's journal is there. Reports stay queued while their lane is busy.
     pub(crate) fn transmit_progress(
         &mut self,
         peer: NodeId,
         replica: &Replica,
+        disk: &Disk,
         now: Instant,
     ) -> Vec<Encoded> {
         let Some(peer_state) = self.all.get_mut(&peer) else {
@@ -405,6 +417,17 @@ impl Peers {
         let is_late = peer_state.position_deadline.is_some_and(|due| due <= now);
         let is_confirmation_due = std::mem::take(&mut peer_state.confirmation_due);
         let is_due = std::mem::take(&mut peer_state.is_position_due);
+        if disk.is_there() {
+            let (saved, report) = (disk.saved_of(peer), &mut peer_state.save_report);
+            let confirms = is_due || is_late || is_confirmation_due;
+            if confirms {
+                report.note_stored(replica.applied().get(peer));
+            }
+            if confirms || report.is_due(saved) {
+                report.note_saved(saved);
+                frames.push(Encoded::saved(saved));
+            }
+        }
         if is_due || is_late {
             peer_state.position_deadline = None;
             // A peer that has not retired an origin yet must learn that this node has all of it.

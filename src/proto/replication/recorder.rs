@@ -252,6 +252,15 @@ impl Recorder {
         self.durable
     }
 
+    pub(in crate::proto) fn change_count(&self) -> u64 {
+        self.change_count
+    }
+
+    /// Returns whether nothing becomes durable before a checkpoint does.
+    pub(in crate::proto) fn awaits_checkpoint(&self) -> bool {
+        self.has_gap || self.is_new || self.checkpoint.is_some_and(|open| open.closes_gap)
+    }
+
     /// Returns whether no record is queued or being written.
     pub(in crate::proto) fn is_idle(&self) -> bool {
         let is_stored = self.checkpoint.is_none() && self.durable.count == self.change_count;

@@ -11,8 +11,9 @@ use crate::{
     message::Message,
     proto::{
         Choice, Dismissal, Dismissed, Fleeting, InboxMemory, Op, OpenPush, Position, Post, Posted,
-        PushFacts, Recipients, Released, SessionState, Tick, Time, progress::Report,
-        pushing::outcomes::KeptAnswer,
+        PushFacts, Recipients, Released, SessionState, Tick, Time,
+        progress::Report,
+        pushing::{outcomes::KeptAnswer, repeats::Replaced},
     },
 };
 
@@ -42,6 +43,11 @@ impl Encoded {
     /// Encodes the frame that reports what this node has stored.
     pub fn have(have: &Position) -> Self {
         Head::new(kind::HAVE).fields(1).position(have).end()
+    }
+
+    /// Encodes the frame that reports how much of the receiver's journal is on this node's disk.
+    pub fn saved(until: Option<Seq>) -> Self {
+        Head::new(kind::SAVED).array(&(until,)).end()
     }
 
     /// Encodes the frame that reports how far this node's sessions have read a topic.
@@ -623,7 +629,24 @@ impl Head {
             return self.push(&push.message, push.facts);
         }
         let facts = (push.facts.bits().unwrap_or(0),);
-        self.array(&push.message.trace()).array(&facts).array(&events).content(&push.message)
+        let head = self.array(&push.message.trace()).array(&facts).array(&events);
+        head.replaced_entries(push).content(&push.message)
+    }
+
+    /// Adds what the writes of an open push have replaced, as far as the header has room.
+    fn replaced_entries(self, push: &OpenPush) -> Self {
+        const MAX_BYTES: usize = 96 << 10;
+        const OVERHEAD_BYTES: usize = 16;
+        let (mut entries, mut room) = (Vec::new(), MAX_BYTES);
+        for (index, Replaced { name, value }) in &push.events.replaced {
+            let value = value.as_deref().map(String::from_utf8_lossy);
+            let bytes = OVERHEAD_BYTES + name.text().len() + value.as_deref().map_or(0, str::len);
+            if let Some(left) = room.checked_sub(bytes) {
+                entries.push((index, name.text(), value));
+                room = left;
+            }
+        }
+        if entries.is_empty() { self } else { self.array(&entries) }
     }
 
     /// Ends a frame whose payload is a message. `further` follows the trace, so a missing trace is then written as nil.

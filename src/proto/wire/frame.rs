@@ -22,7 +22,7 @@ use crate::{
         RecordKey, Released, Tick, Time,
         progress::Report,
         pushing::outcomes::KeptAnswer,
-        pushing::repeats::{EarlierEvent, EarlierEvents, EventKind},
+        pushing::repeats::{EarlierEvent, EarlierEvents, EventKind, Replaced},
     },
 };
 
@@ -56,6 +56,8 @@ pub enum Frame {
     },
     /// The peer is receiving the snapshot of this node, and needs no other.
     Donor(NodeId),
+    /// The peer's disk has this node's journal up to here. `None` if that disk is not worth a wait now.
+    Saved(Option<Seq>),
     /// A fleeting message, for clients that are connected to this node.
     Fleeting(Fleeting),
     /// The peer is shutting down gracefully.
@@ -171,6 +173,7 @@ impl Frame {
             kind::CLAIM_ANSWER => Self::ClaimAnswer(header.read()?),
             kind::CONFIRM => Self::Confirm,
             kind::DONOR => Self::Donor(header.read::<(_,)>()?.0),
+            kind::SAVED => Self::Saved(header.read::<(_,)>()?.0),
             kind::NEEDS => Self::Needs { all_messages: header.read::<(_,)>()?.0 },
             kind::AWAITS => {
                 let (topic, is_awaited) = header.read()?;
@@ -493,12 +496,18 @@ fn read_pushed(
     Ok((message, PushFacts::from_bits(bits)))
 }
 
-/// Reads the kinds and checksums of an open push's `effects`. Old stores have none.
+/// Reads the kinds and checksums of an open push's `effects`, and what its writes have replaced. Old stores have neither.
 fn read_events(header: &mut Header<'_>, effects: &BTreeMap<u32, MessageId>) -> EarlierEvents {
     let mut events = EarlierEvents::default();
     for (index, kind, checksum) in header.read_optional::<Vec<_>>().unwrap_or_default() {
         if let Some(&id) = effects.get(&index) {
             events.insert(index, EarlierEvent { id, kind: EventKind(kind), checksum });
+        }
+    }
+    let replaced = header.read_optional::<Vec<(u32, Arc<str>, Option<String>)>>();
+    for (index, name, value) in replaced.unwrap_or_default() {
+        if let Some(name) = EntryName::parse(&name) {
+            events.replaced.insert(index, Replaced { name, value: value.map(Bytes::from) });
         }
     }
     events

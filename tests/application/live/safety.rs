@@ -252,6 +252,31 @@ fn a_power_cut_of_all_nodes_loses_no_answered_write() {
     }
 }
 
+/// Method: the node that has said "ok" stays away.
+#[test]
+fn the_first_majority_to_return_from_a_power_cut_has_each_answered_write() {
+    for (seed, nodes) in (0..seeds(4)).flat_map(|seed| [(seed, 3), (seed, 5)]) {
+        let cluster = builder(seed, &Runs::default()).nodes(nodes).stores(true).start().unwrap();
+        cluster.run(async {
+            sleep(5 * SECOND).await;
+            cluster.topic(0, "/room").unwrap().map().set("alarm", &1).await.unwrap();
+            for node in 0..nodes {
+                cluster.crash(node);
+            }
+        });
+        for node in nodes / 2..nodes {
+            cluster.restart(node);
+        }
+        cluster.run_for(30 * SECOND);
+
+        assert_eq!(
+            cluster.run(entries(&cluster, nodes - 1)).len(),
+            1,
+            "seed {seed}, {nodes} nodes"
+        );
+    }
+}
+
 #[test]
 fn a_node_that_is_cut_off_from_the_majority_says_ok_to_nothing() {
     let cluster = builder(1, &Runs::default()).start().unwrap();
@@ -340,6 +365,44 @@ fn a_retry_counts_once_and_leaves_its_last_value_unless_a_later_write_has_come()
         let expected = BTreeMap::from([("attempt".to_owned(), 3), ("count".to_owned(), 1)]);
         assert_eq!(entries(&cluster, 1).await, expected);
     });
+}
+
+/// Method: the call is between its two writes when its node dies. A lone node returns from its store, once from the journal
+/// and once more from a checkpoint.
+#[test]
+fn a_second_run_reads_maps_as_its_first_run_did() {
+    async fn order(State(runs): State<Runs>, room: Topic) -> Result<(u32, usize)> {
+        let map = room.map::<u32>();
+        let (number, known) = (map.get("last").await?.unwrap_or(0) + 1, map.entries().await?.len());
+        map.set("last", &number).await?;
+        runs.begin();
+        sleep(5 * SECOND).await;
+        map.set(number, &map.get("last").await?.unwrap_or(0)).await?;
+        Ok((number, known))
+    }
+    for (nodes, deaths) in [(3, 1), (1, 2)] {
+        let runs = Runs::default();
+        let room = Channel::new(anyone).on("order", order);
+        let app = App::with_state(runs.clone()).channel("/room", room);
+        let cluster = Cluster::builder(1).nodes(nodes).stores(true).mount(app).start().unwrap();
+        let (_ana, room) = cluster.run(enter(&cluster, 0));
+        assert_eq!(cluster.run(room.call::<(u32, usize)>("order", ())).unwrap(), (1, 0));
+        let calling =
+            async move { room.call_within::<(u32, usize)>("order", (), 120 * SECOND).await };
+        let [calling] = cluster.run(async { [tokio::spawn(calling)] });
+        for death in 0..deaths {
+            cluster.run(runs.reach(2 + death));
+            cluster.run_for(SECOND);
+            cluster.crash(0);
+            cluster.restart(0);
+        }
+
+        assert_eq!(cluster.run(calling).unwrap().unwrap(), (2, 2), "{nodes} nodes");
+        let expected =
+            [("1", 1), ("2", 2), ("last", 2)].map(|(key, value)| (key.to_owned(), value));
+        assert_eq!(cluster.run(entries(&cluster, 0)), BTreeMap::from(expected));
+        assert_eq!(runs.count(), 2 + deaths);
+    }
 }
 
 /// Method: the call's event dies with node 0. A slow call has reached the peers before, and a quick one has not.

@@ -49,6 +49,7 @@ fn check(bytes: &Bytes, frame: &Frame) {
         Frame::Detour { to, from, frame } => Encoded::detour(*to, *from, frame.clone()),
         Frame::Tick(tick) => Encoded::tick(tick),
         Frame::Have(have) => Encoded::have(have),
+        Frame::Saved(until) => Encoded::saved(*until),
         Frame::Hello(hello) => Encoded::hello(hello),
         Frame::Pull { origin, from } => Encoded::pull(*origin, *from),
         Frame::Post { number, post } => Encoded::post(*number, post),

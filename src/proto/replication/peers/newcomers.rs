@@ -44,12 +44,13 @@ impl Peers {
         awaited.take(durability.peers()).count()
     }
 
-    /// Returns up to where all live peers have stored this node's journal, except late newcomers. Returns `None` if there
-    /// are no others.
+    /// Returns up to where all live peers have stored this node's journal, except late newcomers. With this node, a majority
+    /// also has it on disk, if they have stores. Returns `None` if there are no others.
     pub(crate) fn stored_on_all_awaited(&self) -> Option<Seq> {
         let awaited =
-            self.live().filter(|peer| !peer.newcomer.as_ref().is_some_and(Newcomer::is_late));
-        awaited.map(|peer| peer.have.get(self.own)).min()
+            || self.live().filter(|peer| !peer.newcomer.as_ref().is_some_and(Newcomer::is_late));
+        let on_all = awaited().map(|peer| peer.have.get(self.own)).min()?;
+        Some(on_all.min(self.stored_on(awaited().count().div_ceil(2))))
     }
 
     /// Returns until when the sessions of nodes that were taken for dead must not expire. Such a node may be the late
