@@ -112,7 +112,7 @@ async fn a_node_with_a_full_volume_leaves_without_a_loss_if_it_has_a_peer() {
     while try_store(&node).await {}
     let map = peer.topic("/map").unwrap().map();
     let keep_writing = async {
-        for value in 0.. {
+        for value in 0..u32::MAX {
             map.set("a", &value).await.unwrap();
         }
     };

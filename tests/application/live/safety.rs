@@ -177,6 +177,7 @@ fn a_get_on_any_node_finds_an_answered_set() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test reads the virtual time")]
 fn a_batch_waits_once_for_all_of_its_writes() {
     let cluster = builder(1, &Runs::default()).stores(true).start().unwrap();
     cluster.run(async {
@@ -199,6 +200,7 @@ fn a_batch_waits_once_for_all_of_its_writes() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the test reads the virtual time")]
 fn with_local_durability_nothing_waits() {
     let cluster =
         builder(1, &Runs::default()).stores(true).durability(Durability::Local).start().unwrap();
@@ -219,7 +221,7 @@ fn a_power_cut_of_all_nodes_loses_no_answered_write() {
         let write_on = async |writer: u32| {
             let node = writer as usize % nodes;
             let (_client, room) = enter(&cluster, node).await;
-            for line in writer * 1_000_000.. {
+            for line in writer * 1_000_000..(writer + 1) * 1_000_000 {
                 if writer.is_multiple_of(2) {
                     room.call::<()>("write", line).await.unwrap();
                 } else {
@@ -370,6 +372,7 @@ fn a_retry_counts_once_and_leaves_its_last_value_unless_a_later_write_has_come()
 /// Method: the call is between its two writes when its node dies. A lone node returns from its store, once from the journal
 /// and once more from a checkpoint.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the call ends with the simulation")]
 fn a_second_run_reads_maps_as_its_first_run_did() {
     async fn order(State(runs): State<Runs>, room: Topic) -> Result<(u32, usize)> {
         let map = room.map::<u32>();

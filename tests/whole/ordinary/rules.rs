@@ -184,7 +184,7 @@ impl Record {
                 let gap = self.last_gaps.get(&(user.clone(), channel.clone()));
                 let what = format!("kept: {user} misses {text} in {channel}");
                 let emits_others = call.as_ref().is_some_and(|call| self.calls[call].has_emitted);
-                match by.iter().find(survives).or(by.last().filter(|_| !emits_others)) {
+                match by.iter().find(survives).or_else(|| by.last().filter(|_| !emits_others)) {
                     _ if may_be_replaced => {}
                     Some((_, at)) => self.log.check(gap.is_some_and(|gap| gap >= at), what),
                     None => self.log.excuse(Excuse::LeftOutBySecondRun, text, what),
