@@ -63,7 +63,6 @@ impl Maps {
         if self.record(name).is_some_and(|known| record.rank() <= known.rank()) {
             return false;
         }
-        self.forget(name);
         if let Some(value) = &mut record.value {
             *value = Bytes::copy_from_slice(value); // Otherwise it would keep a whole buffer of the network.
             let size = MapSize::of(name, &record);
@@ -73,7 +72,12 @@ impl Maps {
         } else {
             self.removals.push_back((record.since, Arc::clone(name.text()), record.by));
         }
-        self.records.get_or_insert_with(Arc::clone(name.text()), || record);
+        if let Some(known) = self.records.get_mut(name.text()) {
+            let replaced = std::mem::replace(known, record);
+            self.subtract_size(name, &replaced);
+        } else {
+            self.records.get_or_insert_with(Arc::clone(name.text()), || record);
+        }
         if self.removals.len() > self.limits.tombstones {
             self.forget_oldest_removal();
         }
@@ -82,11 +86,16 @@ impl Maps {
 
     /// Drops an entry or a tombstone without a trace.
     pub(super) fn forget(&mut self, name: &EntryName) {
-        let Some(record) = self.records.remove(name.text()) else { return };
+        if let Some(record) = self.records.remove(name.text()) {
+            self.subtract_size(name, &record);
+        }
+    }
+
+    fn subtract_size(&mut self, name: &EntryName, record: &Record) {
         if record.value.is_some()
             && let Some(map) = self.sizes.get_mut(name.topic())
         {
-            let size = MapSize::of(name, &record);
+            let size = MapSize::of(name, record);
             self.total.subtract(size);
             map.subtract(size);
             if map.keys == 0 {
