@@ -71,7 +71,7 @@ use thiserror::Error;
 
 pub(crate) use directory::{Directory, Files};
 pub(crate) use disk_store::DiskStore;
-pub(crate) use reader::{Loaded, recover, writers};
+pub(crate) use reader::{Loaded, kept_files, recover, writers};
 
 /// A report of what a node found in its directory when it started.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -19,7 +19,9 @@ use crate::{
     id::NodeId,
     license::{LicenseSettings, SavedLicenses},
     proto::{Core, Impediment, Op, Position, wire::Frame},
-    store::{Directory, DiskStore, Loaded, OpenError, Recovered, licenses, recover, writers},
+    store::{
+        Directory, DiskStore, Loaded, OpenError, Recovered, kept_files, licenses, recover, writers,
+    },
 };
 
 /// How long a starting node waits to catch up with its peers.
@@ -37,6 +39,8 @@ pub(super) struct LoadedStore {
     writers: Vec<NodeId>,
     beyond_loss: BeyondLoss,
     licenses: licenses::Contents,
+    /// The damaged files that earlier starts have kept.
+    kept: Vec<String>,
 }
 
 /// The intact operations that follow lost ones in a store's journals.
@@ -65,10 +69,11 @@ impl LoadedStore {
             let directory = Directory::open(&dir, &cluster)?;
             let (recovered, beyond_loss) = hub.with(|core, now| load(&directory, core, now))?;
             let writers = writers(&directory)?;
+            let kept = kept_files(&directory)?;
             let store = DiskStore::new(directory, hub.id(), recovered.damaged.clone())?;
             log_recovery(&recovered);
             let licenses = licenses::read(&dir)?;
-            Ok(Self { store, recovered, path: dir, writers, beyond_loss, licenses })
+            Ok(Self { store, recovered, path: dir, writers, beyond_loss, licenses, kept })
         }));
         let opened = opening.await.map_err(std::io::Error::other).map_err(OpenError::Io);
         let opened: Result<Self, OpenError> = opened.and_then(|opened| opened);
@@ -111,8 +116,14 @@ impl LoadedStore {
             Some(_) => "a peer had its data",
         };
         hub.set_impediment(Impediment::NoStore, false);
-        for file in &self.recovered.damaged {
+        let warn = |file: &String, why| {
             hub.warnings().note(Incident::Damage, self.path.join(file).display(), why);
+        };
+        for file in &self.recovered.damaged {
+            warn(file, why);
+        }
+        for file in &self.kept {
+            warn(file, "an earlier start has found it");
         }
         Ok(())
     }

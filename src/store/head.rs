@@ -76,9 +76,12 @@ pub(crate) fn unfinished_name(number: u64) -> String {
     format!("{number}.checkpoint.new")
 }
 
+/// The ending of a file that is kept because it is damaged.
+pub(super) const DAMAGED: &str = ".damaged";
+
 /// Returns the name under which a damaged file is kept.
 pub(crate) fn damaged_name(name: &str) -> String {
-    format!("{name}.damaged")
+    format!("{name}{DAMAGED}")
 }
 
 /// Returns the kind and the number of the file with this name. `None` if it is not a store's

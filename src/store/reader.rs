@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{
     Cut, Recovered,
     directory::Files,
-    head::{FileKind, Head, name_of, parse_file_name},
+    head::{DAMAGED, FileKind, Head, name_of, parse_file_name},
     naming,
     record::Mark,
 };
@@ -85,6 +85,13 @@ pub(crate) fn writers(files: &impl Files) -> io::Result<Vec<NodeId>> {
     }
     heads.sort_unstable_by_key(|head| std::cmp::Reverse(head.number));
     Ok(heads.into_iter().map(|head| head.node).collect())
+}
+
+/// Returns the files that are kept because they are damaged.
+pub(crate) fn kept_files(files: &impl Files) -> io::Result<Vec<String>> {
+    let mut names = files.list()?;
+    names.retain(|name| name.ends_with(DAMAGED));
+    Ok(names)
 }
 
 /// Returns the parts of checkpoint `number`, or `None` if it is damaged. It was synced before it got its name.

@@ -72,7 +72,8 @@ async fn a_node_with_a_damaged_journal_starts_only_once_the_loss_is_accepted_and
     within(TIMEOUT, "the reader gets a gap", until_gap).await;
     second.shutdown().await;
 
-    stored(&place, "store").start().await.unwrap().shutdown().await;
+    let third = stored(&place, "store").start().await.unwrap();
+    assert!(warns_of_damage(&third, "1.journal.damaged"));
     assert_eq!(fs::read(journal.with_extension("journal.damaged")).unwrap(), damaged);
 }
 
