@@ -71,6 +71,8 @@ pub(crate) struct CurrentCall {
     awaits_answer: Cell<bool>,
     /// Which peers must have what the call has written, if it has written anything.
     written: Cell<Option<Reach>>,
+    /// True once a handler of an `App` has begun without a transaction.
+    has_plain_run: Cell<bool>,
     /// What the handler of a channel has returned.
     answer: Cell<Option<Message>>,
     /// The dismissals that would have ended that session. They are carried out when this is dropped.
@@ -87,7 +89,6 @@ struct TransactionFacts {
     until: Option<u64>,
     local_id: OnceCell<String>,
     is_open: Cell<bool>,
-    was_open: Cell<bool>,
     joined: RefCell<Joined>,
 }
 
@@ -121,6 +122,7 @@ impl CurrentCall {
             run: run.into(),
             awaits_answer: awaits_answer.into(),
             written: Cell::default(),
+            has_plain_run: Cell::default(),
             answer: Cell::default(),
             handler: RefCell::default(),
             tally: RefCell::default(),
@@ -169,10 +171,7 @@ impl CurrentCall {
 
     /// Returns whether a handler of an `App` has run for the current call, without a transaction, and has emitted nothing.
     pub(crate) fn was_silent() -> bool {
-        CALL.with(|call| {
-            let has_run = call.handler.borrow().as_ref().is_some_and(|(_, name)| name.is_some());
-            has_run && !call.transaction.was_open.get() && !call.run.borrow().has_emitted
-        })
+        CALL.with(|call| call.has_plain_run.get() && !call.run.borrow().has_emitted)
     }
 
     /// Records which handler runs the current call, for warnings.
@@ -234,6 +233,11 @@ impl CurrentCall {
 impl CurrentCall {
     pub(crate) fn set_answer(answer: Option<Message>) {
         let _ = CALL.try_with(|call| call.answer.set(answer));
+    }
+
+    /// Notes that the current call's handler begins, and takes no transaction.
+    pub(crate) fn note_plain_run() {
+        let _ = CALL.try_with(|call| call.has_plain_run.set(true));
     }
 
     /// Writes to a map, unless that repeats an earlier run of the current call: see [`Core::write_map_in_run`].
@@ -310,7 +314,6 @@ impl CurrentCall {
         let set_open =
             |is_open| CALL.try_with(|call| call.transaction.is_open.set(is_open)).unwrap_or(());
         Self::with_joined(|joined| *joined = Joined::default());
-        let _ = CALL.try_with(|call| call.transaction.was_open.set(true));
         set_open(true);
         let _closing = scopeguard::guard((), |()| set_open(false));
         handler.await

@@ -183,6 +183,7 @@ impl Run<'_> {
             }
             Some((database, call)) => database.run(call).await?,
             None => {
+                CurrentCall::note_plain_run();
                 handler.function.call(CallReason::Call(session, data)).await?.publish(session)?
             }
         };

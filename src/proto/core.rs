@@ -23,6 +23,8 @@ mod final_messages;
 mod fleeting;
 #[cfg(feature = "node")]
 mod handler_runs;
+#[cfg(feature = "live")]
+mod handler_writes;
 mod held_work;
 mod lending;
 mod limits;

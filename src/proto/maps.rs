@@ -208,13 +208,13 @@ impl Maps {
     }
 
     /// Returns the earliest time from `then` on that is later than that of each known write of the key.
-    #[cfg(feature = "node")]
+    #[cfg(feature = "live")]
     pub(super) fn earliest_time(&self, name: &EntryName, then: Duration, node: NodeId) -> Time {
         self.latest_write(name).0.time(node).next(Duration::ZERO, then, node)
     }
 
     /// Returns whether the operation `id` is the last that has set or removed a key.
-    #[cfg(feature = "node")]
+    #[cfg(feature = "live")]
     pub(super) fn is_last_write(&self, name: &EntryName, id: MessageId) -> bool {
         self.record(name).is_some_and(|record| record.by == id)
     }

@@ -11,6 +11,7 @@ mod released;
 mod resets;
 mod revisions;
 mod rights;
+mod second_runs;
 mod tenants;
 mod weak;
 

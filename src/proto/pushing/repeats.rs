@@ -88,6 +88,7 @@ pub(in crate::proto) struct Numbering {
 
 impl Numbering {
     /// Returns whether indices follow from kinds. Otherwise a write would shift those of the later events.
+    #[cfg(feature = "live")]
     pub(in crate::proto) fn is_by_kind(&self) -> bool {
         self.total.is_none()
     }
@@ -111,6 +112,7 @@ impl Numbering {
     }
 
     /// Returns what the earlier write to an entry has replaced that this run would repeat next.
+    #[cfg(feature = "live")]
     pub(in crate::proto) fn next_replaced<'a>(
         &self,
         name: &EntryName,
