@@ -10,7 +10,7 @@ use sqlx::PgPool;
 use tokio::runtime::Runtime;
 
 use super::{Site, add, connect, insert, load};
-use crate::support::{spawn, until};
+use crate::support::{reserved_addr, spawn, until};
 
 const SHARED_STATE: &str = include_str!("../../../docs/shared-state.md");
 
@@ -44,29 +44,28 @@ fn a_call_outlasts_the_runtime_of_its_node() {
     }
     let (doomed, surviving) = (Runtime::new().unwrap(), Runtime::new().unwrap());
     let site = surviving.block_on(Site::new());
-    let start = async || {
+    let addresses = [reserved_addr(), reserved_addr()];
+    let start = async |at: usize| {
         let pool = PgPool::connect(&site.server.url()).await.unwrap();
         let app =
             App::new().postgres(pool).channel("/orders", Channel::new(anyone).on("order", order));
         let node: Node = site.place.node().mount(app).start().await.unwrap();
-        let server = node.listen("127.0.0.1:0").unwrap();
-        let url = format!("ws://{}/live", server.local_addr());
-        spawn(server.into_future());
-        url
+        spawn(node.listen(addresses[at]).unwrap().into_future());
     };
-    let urls = [doomed.block_on(start()), surviving.block_on(start())];
+    doomed.block_on(start(0));
 
     surviving.block_on(async {
-        let client = Client::builder(&urls).await.unwrap();
+        let client = Client::builder(addresses.map(|at| format!("ws://{at}/live"))).await.unwrap();
+        start(1).await; // Only now, so that the client is on the doomed node.
         let orders = client.subscribe("/orders").await.unwrap();
         let mut blocker = site.pool.begin().await.unwrap();
         sqlx::query("LOCK items").execute(&mut *blocker).await.unwrap();
         let crash = async {
-            let waiting = "SELECT FROM pg_locks WHERE NOT granted";
+            let waiting = "SELECT FROM pg_locks WHERE NOT granted AND relation = 'items'::regclass";
             while sqlx::query(waiting).fetch_optional(&site.pool).await.unwrap().is_none() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
-            doomed.shutdown_background();
+            tokio::task::block_in_place(|| drop(doomed));
             blocker.rollback().await.unwrap();
         };
         let (answer, ()) = tokio::join!(orders.call::<i64>("order", "tea"), crash);
