@@ -344,9 +344,9 @@ impl Core {
         if fence.handed_over_by().is_none() && self.is_in_doubt(session, now) {
             self.waits.confirmed.insert(session);
         }
-        let expects_resends =
-            self.attachments.of(session).is_some_and(|attached| attached.resends_until.is_some());
-        if expects_resends
+        let resends_until =
+            self.attachments.of(session).and_then(|attached| attached.resends_until);
+        if resends_until.is_some_and(|until| fence.since < until)
             || fence.last_owner.is_some_and(|node| self.peers.liveness.silent.contains(&node))
         {
             self.expect_resends(session, now); // No push was accepted until now.

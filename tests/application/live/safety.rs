@@ -429,6 +429,17 @@ fn a_second_run_that_emits_nothing_gives_a_gap() {
 
             own.call::<()>("import", millis).await.unwrap();
             assert_eq!(heard(&mut lines).await, "", "a first run may emit nothing");
+
+            cluster.partition(1, 2);
+            sleep(5 * SECOND).await;
+            cluster.heal();
+            sleep(2 * SECOND).await;
+            own.call::<()>("import", 0).await.unwrap();
+            assert_eq!(
+                heard(&mut lines).await,
+                "",
+                "also after a partition in which nobody has died"
+            );
         });
     }
 }

@@ -99,7 +99,9 @@ impl Site {
         let machine = self.cluster.machine(machine).unwrap();
         let (site, node) = (self.clone(), machine.node);
         spawn(async move {
-            let working = async { tokio::join!(site.run_job(&node), site.hear_timers(&node)) };
+            let working = async {
+                tokio::join!(site.run_job(&node), site.hear_timers(&node), wait_for_disk(&node))
+            };
             machine.dead.run_until_cancelled(working).await;
         });
     }
@@ -274,5 +276,17 @@ struct Running(Arc<Cluster>);
 impl Discover for Running {
     async fn addresses(&self) -> Result<Vec<SocketAddr>, Box<dyn Error + Send + Sync>> {
         Ok(self.0.running().into_iter().map(addr).collect())
+    }
+}
+
+/// Keeps virtual time from outrunning a node's real disk, for which its answers wait.
+async fn wait_for_disk(node: &Node) {
+    const STEP: Duration = Duration::from_millis(100);
+    const POLLS: u32 = 1_000;
+    loop {
+        for _ in (0..POLLS).take_while(|_| !node.look(|core| core.is_stored())) {
+            std::thread::sleep(STEP / POLLS);
+        }
+        sleep(STEP).await;
     }
 }
