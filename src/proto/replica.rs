@@ -50,9 +50,9 @@ use std::{
 };
 
 use super::{
-    Attributes, Choice, CloseReason, Closed, Closures, Detachment, Entry, Holder, Inbox, LogLimits,
-    Maps, Membership, Op, OpenPush, Position, Presence, Recipients, Records, SessionRecord,
-    SessionState, SharedMap, Stamp, Threshold, TopicKey, Topics,
+    Attributes, Choice, CloseReason, Closed, Closures, Entry, Holder, Inbox, LogLimits, Maps,
+    Membership, Op, OpenPush, Position, Recipients, Records, SessionRecord, SessionState,
+    SharedMap, Stamp, Threshold, TopicKey, Topics,
     limits::REMEMBERED_FOR,
     log::{published_keys::PublishedKeys, withdrawals::Withdrawals},
     position::PAST,
@@ -119,8 +119,6 @@ pub(super) struct KnownSession {
     pub(super) outcomes: Outcomes,
     pub(super) unconfirmed: UnconfirmedOutcomes,
     pub(super) attributes: Attributes,
-    /// The node for whose death the session was adopted, if this node has seen that.
-    adopted_from: Option<NodeId>,
 }
 
 impl KnownSession {
@@ -133,18 +131,7 @@ impl KnownSession {
             outcomes: Outcomes::default(),
             unconfirmed: UnconfirmedOutcomes::default(),
             attributes: Attributes::default(),
-            adopted_from: None,
         }
-    }
-
-    /// Takes the record of a later claim.
-    fn handle_claim(&mut self, session: SessionRecord) {
-        let is_orphan =
-            |record: &SessionRecord| record.presence == Presence::Detached(Detachment::NodeDied);
-        if !is_orphan(&self.session) {
-            self.adopted_from = is_orphan(&session).then_some(self.session.claim.node);
-        }
-        self.session = session;
     }
 
     /// Returns the session as claims and snapshots carry it.
@@ -703,11 +690,6 @@ impl Replica {
                 self.early_messages.pop_front();
             }
         }
-    }
-
-    /// Returns the node for whose death a session was adopted, if this node has seen that.
-    pub(super) fn adopted_from(&self, session: SessionId) -> Option<NodeId> {
-        self.sessions.get(&session)?.adopted_from
     }
 
     /// Returns a session mutably. It is copied first if a snapshot shares it.

@@ -341,11 +341,7 @@ impl Core {
             resumed && (is_last_owner_lost || session_state.session.presence != Presence::Attached);
         let has_lost_node = match session_state.session.presence {
             Presence::Attached => is_last_owner_lost,
-            Presence::Detached(Detachment::NodeDied) => {
-                let dead = self.replica.adopted_from(session);
-                dead.is_none_or(|node| self.peers.liveness.is_lost(node)) // It may have returned.
-            }
-            Presence::Detached(_) => false,
+            presence => presence == Presence::Detached(Detachment::NodeDied),
         };
         // The client may have given an old request up, and connected elsewhere.
         let is_request_stale =

@@ -267,7 +267,7 @@ impl Replica {
             known.inbox.note_former_owner(session.claim.min(before).node);
         }
         if session.claim > before {
-            known.handle_claim(session);
+            known.session = session;
         }
         known.session.ready = ready;
         let claim = known.session.claim;
