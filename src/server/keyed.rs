@@ -11,7 +11,7 @@ use uuid::{Uuid, Version};
 use super::Feed;
 use crate::{
     hub::Hub,
-    id::{PushKey, SessionId},
+    id::{MessageId, PushKey, SessionId},
     proto::{Core, Entry, PushFacts, PushOutcome},
 };
 
@@ -97,6 +97,8 @@ struct AwaitedPush<T> {
     tag: T,
     is_stored: bool,
     outcome: PushOutcome,
+    /// The message that has brought the outcome, if one has.
+    answer: Option<MessageId>,
 }
 
 impl<T> Default for AwaitedPushes<T> {
@@ -117,7 +119,13 @@ impl<T: PartialEq> AwaitedPushes<T> {
             self.0.pop_front();
         }
         let outcome = PushOutcome::Pending;
-        self.0.push_back(AwaitedPush { key: key.clone(), tag, is_stored: false, outcome });
+        self.0.push_back(AwaitedPush {
+            key: key.clone(),
+            tag,
+            is_stored: false,
+            outcome,
+            answer: None,
+        });
     }
 
     /// Records that the cluster has stored a push.
@@ -132,6 +140,9 @@ impl<T: PartialEq> AwaitedPushes<T> {
         let Some(cause) = entry.cause() else { return false };
         let Some(kind) = cause.as_answer() else { return false };
         self.decide(&cause.key, &PushOutcome::of(kind, entry.message()));
+        for push in self.0.iter_mut().filter(|push| push.key == cause.key) {
+            push.answer = Some(entry.id());
+        }
         true
     }
 
@@ -143,9 +154,16 @@ impl<T: PartialEq> AwaitedPushes<T> {
         }
     }
 
-    /// Takes the next push that is stored and has an outcome.
-    pub(super) fn take_due(&mut self) -> Option<(T, PushOutcome)> {
-        let is_due = |push: &AwaitedPush<T>| push.is_stored && push.outcome != PushOutcome::Pending;
+    /// Takes the next push that is stored and has an outcome, unless its answer `is_held` because it is not safe yet.
+    pub(super) fn take_due(
+        &mut self,
+        is_held: impl Fn(MessageId) -> bool,
+    ) -> Option<(T, PushOutcome)> {
+        let is_due = |push: &AwaitedPush<T>| {
+            push.is_stored
+                && push.outcome != PushOutcome::Pending
+                && !push.answer.is_some_and(&is_held)
+        };
         let push = self.0.remove(self.0.iter().position(is_due)?)?;
         Some((push.tag, push.outcome))
     }
@@ -208,9 +226,9 @@ mod tests {
         awaited.expect(&key, 3);
         awaited.expect(&key, 4);
         awaited.apply_known(vec![(key.clone(), PushOutcome::Done)]);
-        assert_eq!(awaited.take_due(), None);
+        assert_eq!(awaited.take_due(|_| false), None);
         awaited.set_stored(&key);
-        let due: Vec<_> = std::iter::from_fn(|| awaited.take_due()).collect();
+        let due: Vec<_> = std::iter::from_fn(|| awaited.take_due(|_| false)).collect();
         assert_eq!(due, [(3, PushOutcome::Done), (4, PushOutcome::Done)]);
     }
 

@@ -55,6 +55,12 @@ impl Core {
         self.attachments.of(session).is_some_and(|attachment| !attachment.answers.is_empty())
     }
 
+    /// Returns whether an answer that a session's connection has read is not safe yet.
+    #[cfg(feature = "socketio")]
+    pub(crate) fn holds_answer(&self, session: SessionId, answer: MessageId) -> bool {
+        self.attachments.of(session).is_some_and(|attachment| attachment.answers.holds(answer))
+    }
+
     /// Returns what must be safe before the answers that a session has got so far may leave without its connection.
     #[cfg(feature = "grpc")]
     pub(crate) fn demand_answers(&mut self, session: SessionId, now: Instant) -> Demand {

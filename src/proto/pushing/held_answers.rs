@@ -1,7 +1,7 @@
 //! [`HeldAnswers`]: the answers that a connection keeps from its client until they are [safe](crate::proto::safety).
 //!
 //! An answer follows its handler's operations in the journal, so it is safe only after them. Later messages to the session
-//! wait behind it. The messages of topics do not.
+//! wait behind it, except for a client with one position for all topics. The messages of topics do not.
 
 use std::collections::VecDeque;
 

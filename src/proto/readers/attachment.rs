@@ -405,7 +405,9 @@ impl Attachment {
             debug_assert!(!reader.is_lent, "the driver takes a reader back before it reads");
             let before = batch.entries.len();
             let topic_state = topic(reader.topic);
-            let outcome = reader.read(self.session, topic_state, &self.answers, &mut left, batch);
+            // One position for all topics would pass what is held. The transport of such a client holds the answer instead.
+            let answers = (!self.has_one_order).then_some(&self.answers);
+            let outcome = reader.read(self.session, topic_state, answers, &mut left, batch);
             self.skipped |= outcome.has_skipped;
             if batch.entries.len() > before {
                 let streak = if self.topic_batch_streak.0 == reader.topic {

@@ -64,9 +64,11 @@ impl Channel {
         self.feed.push_with(&key, event, facts).unwrap_or(Push::Refused(Refused::NoSession))
     }
 
-    /// Writes the acknowledgements of events that are stored and handled.
+    /// Writes the acknowledgements of events that are stored and handled, once that is safe.
     pub(super) fn write_answers(&mut self, sink: &mut dyn Sink) {
-        while let Some((id, outcome)) = self.keyed_events.take_due() {
+        let feed = &self.feed;
+        let is_held = |answer| feed.hub().read(|core| core.holds_answer(feed.session(), answer));
+        while let Some((id, outcome)) = self.keyed_events.take_due(is_held) {
             let is_call = self.form == EventForm::Calls;
             let payload = match outcome {
                 PushOutcome::Answered(answer) if is_call => Payload::of_call_answer(&answer),

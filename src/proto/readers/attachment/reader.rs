@@ -93,7 +93,7 @@ impl Reader {
         &mut self,
         session: SessionId,
         topic: &TopicState,
-        answers: &HeldAnswers,
+        answers: Option<&HeldAnswers>,
         left: &mut Budget,
         batch: &mut Batch,
     ) -> ReadOutcome {
@@ -114,7 +114,7 @@ impl Reader {
             && let Some(mut next) = self.log.peek(&topic.log)
         {
             let entry = next.entry;
-            if answers.holds(entry.id()) && topic.name.is_private() {
+            if answers.is_some_and(|answers| answers.holds(entry.id())) && topic.name.is_private() {
                 break;
             }
             if self.until.as_ref().is_some_and(|until| !until.covers(entry.place())) {

@@ -46,6 +46,33 @@ fn an_outcome_needs_no_message_and_outlasts_its_node() {
     assert_eq!(nodes.texts(2, second, 9), ["one"]);
 }
 
+/// Goal: the client's one position passes no message. Its transport must hold a large answer, which is a message too.
+#[cfg(feature = "socketio")]
+#[test]
+fn a_client_with_one_order_reads_the_messages_behind_an_unsafe_answer() {
+    let large = "x".repeat(2_000);
+    for (answer, expected) in [("small", vec!["later"]), (&large, vec![&large, "later"])] {
+        let mut nodes = Nodes::new([1, 2]);
+        let attachment = nodes.attach(1);
+        let (now, key) = (nodes.now, PushKey::question(u64::MAX, 1));
+        let core = nodes.get(1);
+        core.keep_one_order(attachment);
+        assert_eq!(core.push(attachment, &key, &"call".into(), now), Push::Accepted);
+        core.begin_push(session(), now).unwrap();
+        core.conclude_push(session(), &key, CallOutcome::answer(Some(Message::text(answer))), now);
+        let private = TopicName::private(session());
+        core.publish(&private, Recipients::Everyone, Message::text("later"), now).unwrap();
+
+        let entries = core.read(attachment, ALL).entries;
+
+        let texts = entries.iter().map(|entry| entry.message().as_text().unwrap());
+        assert_eq!(Vec::from_iter(texts), expected);
+        assert!(core.holds_answer(session(), entries[0].id()));
+        nodes.settle();
+        assert!(!nodes.get(1).holds_answer(session(), entries[0].id()));
+    }
+}
+
 #[test]
 fn all_nodes_free_a_confirmed_outcome() {
     let mut nodes = Nodes::new([1, 2]);
