@@ -18,8 +18,8 @@ use crate::{
 pub(super) fn start_renewal(local: Arc<LocalNode>, files: PkiFiles) {
     let span = info_span!(parent: Span::current(), "certificate");
     let mut watch = local.hub.watched_files().watch(FileKind::PeerCertificate, files.certificate());
+    let mut in_use = files.stamps(); // Now, because the files may change before the task first runs.
     local.hub.tasks().clone().spawn_essential("certificate", span, async move {
-        let mut in_use = files.stamps();
         let warnings = local.hub.warnings();
         while local.hub.tasks().until_cancelled(watch.due()).await.is_some() {
             let result = renew(&local, &files, &mut in_use);
