@@ -199,7 +199,9 @@ async fn certificates_are_renewed_while_nodes_run() {
     let new_ca = write(place.dir(), "new.pem", &new.pem);
     let third = with(&place, pki(&new_ca, &new.node("third"))).seed(first.addr().to_string());
     let third = third.start().await.unwrap();
-    sees(&third, 2).await;
+    // Gossip may bring the second node along with the first, so the count can skip two.
+    let sees_first = || third.members().current().members().iter().any(|it| it.id == first.id());
+    support::until("the third node sees the first", sees_first).await;
     let knows = |node: &Node| node.members().current().members().len();
     assert!(knows(&first) >= 2 && knows(&second) >= 2, "existing links stay open");
 }

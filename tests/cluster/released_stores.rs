@@ -21,6 +21,8 @@ async fn open(commit: &str, place: &Place, configure: impl FnOnce(Builder) -> Bu
         fs::copy(file.path(), store.join(file.file_name())).unwrap();
     }
     let builder = Node::builder("released").secret_file(place.secret()).store(store);
+    // At a default port, the node could take the place of a member of the store.
+    let builder = builder.bind(std::net::SocketAddr::from(([127, 0, 0, 1], 0)));
     let node = configure(builder).start().await.unwrap();
     let recovered = node.recovered().unwrap();
     assert_eq!(recovered.unfit, 0);
