@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, OnceCell, RefCell},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
     time::Instant,
 };
@@ -73,6 +74,8 @@ pub(crate) struct CurrentCall {
     written: Cell<Option<Reach>>,
     /// True once a handler of an `App` has begun without a transaction.
     has_plain_run: Cell<bool>,
+    /// What this run of an `App`'s handler has read of maps. `None` before it begins, so a guard's reads do not count.
+    map_reads: RefCell<Option<MapReads>>,
     /// What the handler of a channel has returned.
     answer: Cell<Option<Message>>,
     /// The dismissals that would have ended that session. They are carried out when this is dropped.
@@ -90,6 +93,38 @@ struct TransactionFacts {
     local_id: OnceCell<String>,
     is_open: Cell<bool>,
     joined: RefCell<Joined>,
+}
+
+/// What one run has read of the map of each topic. It allocates nothing before the first read, and ends with the run.
+#[derive(Default)]
+#[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only `live` has maps"))]
+struct MapReads(BTreeMap<TopicName, ReadKeys>);
+
+#[cfg_attr(not(feature = "live"), expect(dead_code, reason = "only `live` has maps"))]
+enum ReadKeys {
+    All,
+    Only(BTreeSet<String>),
+}
+
+#[cfg(feature = "live")]
+impl MapReads {
+    fn add_key(&mut self, topic: &TopicName, key: String) {
+        let read = self.0.entry(topic.clone()).or_insert(ReadKeys::Only(BTreeSet::new()));
+        if let ReadKeys::Only(keys) = read {
+            keys.insert(key);
+        }
+    }
+
+    fn add_all_keys(&mut self, topic: &TopicName) {
+        self.0.insert(topic.clone(), ReadKeys::All);
+    }
+
+    fn contains(&self, topic: &TopicName, key: &str) -> bool {
+        self.0.get(topic).is_some_and(|read| match read {
+            ReadKeys::All => true,
+            ReadKeys::Only(keys) => keys.contains(key),
+        })
+    }
 }
 
 impl CurrentCall {
@@ -123,6 +158,7 @@ impl CurrentCall {
             awaits_answer: awaits_answer.into(),
             written: Cell::default(),
             has_plain_run: Cell::default(),
+            map_reads: RefCell::default(),
             answer: Cell::default(),
             handler: RefCell::default(),
             tally: RefCell::default(),
@@ -142,6 +178,7 @@ impl CurrentCall {
         CALL.with(|call| {
             call.run.borrow_mut().restart();
             call.asked.borrow_mut().restart();
+            call.map_reads.take();
             if let Some((key, _)) = &call.push {
                 call.awaits_answer.set(key.is_question());
             }
@@ -237,7 +274,25 @@ impl CurrentCall {
 
     /// Notes that the current call's handler begins, and takes no transaction.
     pub(crate) fn note_plain_run() {
-        let _ = CALL.try_with(|call| call.has_plain_run.set(true));
+        let _ = CALL.try_with(|call| {
+            call.has_plain_run.set(true);
+            call.map_reads.replace(Some(MapReads::default()));
+        });
+    }
+
+    /// Notes that the running handler of an `App`, if there is one, reads a key of a map.
+    pub(crate) fn note_key_read(topic: &TopicName, key: String) {
+        Self::with_map_reads(|reads| reads.add_key(topic, key));
+    }
+
+    /// Notes that the running handler of an `App`, if there is one, reads all entries of a map.
+    pub(crate) fn note_entries_read(topic: &TopicName) {
+        Self::with_map_reads(|reads| reads.add_all_keys(topic));
+    }
+
+    /// Returns whether a handler of an `App` is running, and has read a key of a map in this run.
+    pub(crate) fn has_read_key(topic: &TopicName, key: &str) -> bool {
+        Self::with_map_reads(|reads| reads.contains(topic, key)).unwrap_or(false)
     }
 
     /// Writes to a map, unless that repeats an earlier run of the current call: see [`Core::write_map_in_run`].
@@ -273,6 +328,10 @@ impl CurrentCall {
         push.ok()
             .flatten()
             .is_some_and(|(session, key)| hub.read(|core| core.is_inherited(session, &key)))
+    }
+
+    fn with_map_reads<T>(act: impl FnOnce(&mut MapReads) -> T) -> Option<T> {
+        CALL.try_with(|call| call.map_reads.borrow_mut().as_mut().map(act)).ok()?
     }
 }
 

@@ -8,6 +8,7 @@ use exosphere::{
     AnswerError, ClosureError, ControlError, JoinError, MessageId, PublishError, ResumeError,
     SessionId, TopicName, WithdrawError,
     id::{NodeId, Principal, PushKey},
+    live::topic_map::MapError,
 };
 
 /// Appends the name of an error type, and below it one line for each message.
@@ -70,6 +71,7 @@ fn topic_errors(text: &mut String) {
     section(text, "WithdrawError", withdraw);
     section(text, "ResumeError", [ResumeError::SessionOver, ResumeError::ShuttingDown]);
     section(text, "ClosureError", [ClosureError::ShuttingDown, ClosureError::TooMany]);
+    section(text, "MapError", [MapError::WriteAfterRead]);
 }
 
 #[test]

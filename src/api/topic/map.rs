@@ -2,7 +2,14 @@
 
 mod changes;
 
-use std::{collections::BTreeMap, fmt, marker::PhantomData, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    marker::PhantomData,
+    ops::Bound,
+    sync::Arc,
+    time::Duration,
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 use thiserror::Error;
@@ -10,9 +17,10 @@ use tokio::{task::coop::consume_budget, time::sleep};
 
 use super::{PublishError, Receipt, Topic};
 use crate::{
-    api::handler::HandlerError,
+    api::{handler::HandlerError, session::ClusterHandle},
     base::clock,
-    hub::{CurrentCall, DryRun, NO_STORE, NotReady, Refusal},
+    hub::{CurrentCall, DryRun, InvalidPattern, NO_STORE, NotReady, Pattern, Refusal},
+    id::TopicName,
     message::{JsonError, refusal::code},
     proto::{
         Close, CloseCode, Core, FailedCall, MapCopy, MapRefused, Reach, Refused,
@@ -48,6 +56,40 @@ impl Topic {
     }
 }
 
+impl ClusterHandle {
+    /// Returns the names of the topics whose maps have entries and match `pattern`, in ascending order. The pattern is one
+    /// of [`topics`](Self::topics). This reads the node's memory, and first waits as [`TopicMap::get`] does.
+    ///
+    /// # Errors
+    ///
+    /// [`MapError::InvalidPattern`] says what is wrong with the pattern. [`MapError::NotReady`]: this node may lack maps.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future changes nothing.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(node: exosphere::Node) -> Result<(), exosphere::Error> {
+    /// for name in node.cluster().maps("/alarms/*").await? {
+    ///     node.topic(&name)?.map::<String>().clear().await?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn maps(&self, pattern: &str) -> Result<Vec<TopicName>, MapError> {
+        let pattern: Pattern = pattern.parse()?;
+        let read = |core: &Core| -> Vec<TopicName> {
+            core.replica().maps().sizes(Bound::Unbounded).map(|(name, _)| name.clone()).collect()
+        };
+        let mut names = self.directory.hub.read_current(read).await?;
+        // Matching many names would hold the core's lock for long.
+        names.retain(|name| pattern.matches(name));
+        Ok(names)
+    }
+}
+
 /// A handle to the map of a topic: see [`Topic::map`]. Cheap to clone.
 ///
 /// Each node has all entries, and the last writer wins. A key is any text of 1 to 256 bytes, and a value is stored as
@@ -66,7 +108,9 @@ impl<T> TopicMap<T> {
     ///
     /// # Errors
     ///
-    /// [`MapError`]: nothing changed, unless it has [`PublishError::NotSafe`].
+    /// [`MapError::WriteAfterRead`]: this run of an [`App`](crate::live::App)'s handler has read the key, with
+    /// [`get`](Self::get) or [`entries`](Self::entries). After any [`MapError`], nothing changed, unless it has
+    /// [`PublishError::NotSafe`].
     ///
     /// # Cancel safety
     ///
@@ -76,17 +120,27 @@ impl<T> TopicMap<T> {
     where
         T: Serialize + DeserializeOwned,
     {
-        let value = serde_json::to_string(value);
-        let value = value.map_err(|error| JsonError::Write { reason: error.to_string() })?;
-        // For example, NaN becomes null. Each reader of the map would then fail.
-        if let Err(error) = serde_json::from_str::<T>(&value) {
-            let reason = format!("the value could not be read again: {error}");
-            return Err(JsonError::Write { reason }.into());
-        }
-        self.write(&key.to_string(), Some(&value)).await
+        self.write_unless_read(&key.to_string(), Some(&encode_value(value)?)).await
     }
 
     /// Removes a key, and waits as [`set`](Self::set) does. That is no error if the map lacks it.
+    ///
+    /// # Errors
+    ///
+    /// The same as those of [`set`](Self::set).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the map may change all the same.
+    #[doc(alias = "delete")]
+    pub async fn remove(&self, key: impl fmt::Display) -> Result<Receipt, MapError> {
+        self.write_unless_read(&key.to_string(), None).await
+    }
+
+    /// Sets a key's value, or removes the key for `None`, even if the running handler has read it. Waits as
+    /// [`set`](Self::set) does.
+    ///
+    /// The last writer wins, so this may replace a write that came after the read. Keep a counter or a lock in a table.
     ///
     /// # Errors
     ///
@@ -95,9 +149,57 @@ impl<T> TopicMap<T> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the map may change all the same.
-    #[doc(alias = "delete")]
-    pub async fn remove(&self, key: impl fmt::Display) -> Result<Receipt, MapError> {
-        self.write(&key.to_string(), None).await
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use exosphere::live::*;
+    ///
+    /// async fn report(hall: Topic, Data(degrees): Data<u32>) -> Result {
+    ///     let readings = hall.map::<u32>();
+    ///     if readings.get("press-7").await? != Some(degrees) {
+    ///         readings.overwrite("press-7", &degrees).await?;
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
+    pub async fn overwrite<'a>(
+        &self,
+        key: impl fmt::Display,
+        value: impl Into<Option<&'a T>>,
+    ) -> Result<Receipt, MapError>
+    where
+        T: Serialize + DeserializeOwned + 'a,
+    {
+        let value = value.into().map(encode_value).transpose()?;
+        self.write(&key.to_string(), value.as_deref()).await
+    }
+
+    /// Removes all entries that this node has, and then waits once, as a [batch](ClusterHandle::batch) does. A handler may
+    /// call this after it has read the map.
+    ///
+    /// Readers get one removal for each key. A key that is added meanwhile stays.
+    ///
+    /// # Errors
+    ///
+    /// [`MapError`]: some entries may be gone. Calling this again removes the rest.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, some entries may be gone.
+    #[doc(alias = "purge", alias = "truncate")]
+    pub async fn clear(&self) -> Result<(), MapError> {
+        self.check_writable()?;
+        let keys = self.keys().await?;
+        let removing = async {
+            for key in keys {
+                self.write(&key, None).await?;
+            }
+            Ok::<_, MapError>(())
+        };
+        let (removed, safety) = self.topic.hub.run_batch(removing).await;
+        removed?;
+        safety.map_err(|not_safe| MapError::Topic(not_safe.into()))
     }
 
     /// Returns a key's value, from this node's memory.
@@ -113,7 +215,9 @@ impl<T> TopicMap<T> {
     where
         T: DeserializeOwned,
     {
-        let name = EntryName::new(self.topic.name(), &key.to_string());
+        let key = key.to_string();
+        let name = EntryName::new(self.topic.name(), &key);
+        CurrentCall::note_key_read(self.topic.name(), key);
         let read = |core: &Core| match CurrentCall::with_run(|run| core.replaced_entry(run, &name))
         {
             Some(Some(replaced)) => replaced.value,
@@ -138,6 +242,7 @@ impl<T> TopicMap<T> {
     where
         T: DeserializeOwned,
     {
+        CurrentCall::note_entries_read(self.topic.name());
         let read = |core: &Core| {
             let replaced =
                 CurrentCall::with_run(|run| core.replaced_entries(run, self.topic.name()));
@@ -164,21 +269,40 @@ impl<T> TopicMap<T> {
         MapChanges::new(self.topic.clone())
     }
 
+    /// Returns the keys that [`entries`](Self::entries) would return.
+    async fn keys(&self) -> Result<BTreeSet<String>, MapError> {
+        let read = |core: &Core| {
+            let replaced =
+                CurrentCall::with_run(|run| core.replaced_entries(run, self.topic.name()));
+            (core.replica().maps().copy_of(self.topic.name()), replaced.unwrap_or_default())
+        };
+        let (copy, replaced) = self.topic.hub.read_current(read).await?;
+        let mut keys: BTreeSet<_> = copy.entries().map(|entry| entry.key.to_owned()).collect();
+        for entry in replaced {
+            match entry.value {
+                Some(_) => keys.insert(entry.name.key().to_owned()),
+                None => keys.remove(entry.name.key()),
+            };
+        }
+        Ok(keys)
+    }
+
+    async fn write_unless_read(&self, key: &str, value: Option<&str>) -> Result<Receipt, MapError> {
+        if CurrentCall::has_read_key(self.topic.name(), key) {
+            return Err(MapError::WriteAfterRead);
+        }
+        self.write(key, value).await
+    }
+
     async fn write(&self, key: &str, value: Option<&str>) -> Result<Receipt, MapError> {
         let hub = &self.topic.hub;
         if !(1..=MAX_KEY_BYTES).contains(&key.len()) {
             return Err(MapError::InvalidKey { bytes: key.len() });
         }
-        if !hub.keeps_maps() {
-            return Err(MapError::NoStore);
-        }
+        self.check_writable()?;
         if DryRun::is_running() {
             return Ok(Receipt::of_dry_run(Arc::clone(hub)));
         }
-        super::check_no_transaction(
-            "keep the value in a table, or write to the map in a handler without `Tx`",
-        )
-        .map_err(MapError::Topic)?;
         // Otherwise an import would starve the node's other tasks, and outrun its peers.
         consume_budget().await;
         // A write must also beat the values that this node is about to get.
@@ -195,6 +319,19 @@ impl<T> TopicMap<T> {
             Some(id) => Receipt::new(id, hub),
             None => Receipt::of_dry_run(hub),
         })
+    }
+
+    fn check_writable(&self) -> Result<(), MapError> {
+        if !self.topic.hub.keeps_maps() {
+            return Err(MapError::NoStore);
+        }
+        if DryRun::is_running() {
+            return Ok(());
+        }
+        super::check_no_transaction(
+            "keep the value in a table, or write to the map in a handler without `Tx`",
+        )
+        .map_err(MapError::Topic)
     }
 }
 
@@ -215,6 +352,17 @@ impl Topic {
     pub(crate) async fn copy_of_map(&self) -> Result<MapCopy, MapError> {
         Ok(self.hub.read_current(|core| core.replica().maps().copy_of(self.name())).await?)
     }
+}
+
+fn encode_value<T: Serialize + DeserializeOwned>(value: &T) -> Result<String, JsonError> {
+    let value = serde_json::to_string(value);
+    let value = value.map_err(|error| JsonError::Write { reason: error.to_string() })?;
+    // For example, NaN becomes null. Each reader of the map would then fail.
+    if let Err(error) = serde_json::from_str::<T>(&value) {
+        let reason = format!("the value could not be read again: {error}");
+        return Err(JsonError::Write { reason });
+    }
+    Ok(value)
 }
 
 fn parse_value<T: DeserializeOwned>(key: &str, value: &[u8]) -> Result<T, MapError> {
@@ -238,6 +386,9 @@ pub enum MapError {
         /// The length of the key.
         bytes: usize,
     },
+    /// The pattern of [`ClusterHandle::maps`] is invalid. Trying again does not help.
+    #[error(transparent)]
+    InvalidPattern(#[from] InvalidPattern),
     /// The value cannot be written as JSON and read again, as NaN cannot. Trying again does not help.
     #[error(transparent)]
     Json(#[from] JsonError),
@@ -259,6 +410,13 @@ pub enum MapError {
     /// The topic does not take the write's event, for example because it is too large or the node is shutting down.
     #[error(transparent)]
     Topic(PublishError),
+    /// A handler has read a key, and has then called `set` or `remove` for it. Nothing changed, and trying again does not
+    /// help. A client gets the code `internal`.
+    #[error(
+        "the handler has read this key of the map before it writes it, so two such calls at once would lose a write: \
+         keep the value in a table and use `Channel::transact`, or call `overwrite` if the last writer may win"
+    )]
+    WriteAfterRead,
 }
 
 debug_as_sentence!(MapError);
@@ -293,7 +451,11 @@ impl MapError {
             }
             Self::NotReady => Some(PublishError::NotReady.into()),
             Self::Topic(refused) => Some(refused.clone().into()),
-            Self::Json(_) | Self::NoStore | Self::Value { .. } => None,
+            Self::InvalidPattern(_)
+            | Self::Json(_)
+            | Self::NoStore
+            | Self::Value { .. }
+            | Self::WriteAfterRead => None,
         }
     }
 }

@@ -1,13 +1,22 @@
 //! Maps, as handlers, jobs and clients use them. The seeded runs `maps` mix them with faults.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use exosphere::{
-    History, Node,
+    ClusterHandle, History, Node, Retry,
     live::{topic_map::MapError, *},
     sim::{Builder, Cluster},
 };
 use tokio::time::{sleep, timeout};
+
+use crate::support::Log;
 
 type Entries = BTreeMap<String, u32>;
 
@@ -22,8 +31,29 @@ async fn open_unless_secret(Path(name): Path<String>) -> Result<Allow> {
     if name == "secret" { refuse("no", "Not for you.") } else { Ok(Allow::write()) }
 }
 
+/// Takes steps such as `get a` on the map of its channel. A step that begins with `other` uses another map.
+async fn take_steps(topic: Topic, cluster: ClusterHandle, Data(steps): Data<String>) -> Result {
+    for step in steps.split(", ") {
+        let (map, step) = match step.strip_prefix("other ") {
+            Some(step) => (cluster.topic("/map/other")?.map::<u32>(), step),
+            None => (topic.map(), step),
+        };
+        match step.split_once(' ').unwrap_or((step, "")) {
+            ("get", key) => _ = map.get(key).await?,
+            ("entries", _) => _ = map.entries().await?,
+            ("set", key) => _ = map.set(key, &1).await?,
+            ("remove", key) => _ = map.remove(key).await?,
+            ("overwrite", key) => _ = map.overwrite(key, &2).await?,
+            ("overwrite-none", key) => _ = map.overwrite(key, None).await?,
+            ("clear", _) => map.clear().await?,
+            _ => panic!("no such step: {step}"),
+        }
+    }
+    Ok(())
+}
+
 fn builder() -> Builder {
-    let channel = Channel::new(open_unless_secret).map().on("set", set);
+    let channel = Channel::new(open_unless_secret).map().on("set", set).on("steps", take_steps);
     Cluster::builder(1).mount(App::new().channel("/map/{name}", channel))
 }
 
@@ -171,6 +201,124 @@ fn neither_an_unreadable_value_nor_an_imitated_event_gets_into_a_map() {
         let imitated = r#"["map:set",{"key":"a","value":1,"order":"f"}]"#;
         assert_eq!(topic.publish(imitated).await.unwrap_err(), exosphere::PublishError::MapEvent);
         cluster.topic(0, "no map").unwrap().publish(imitated).await.unwrap();
+    });
+}
+
+#[test]
+fn a_handler_cannot_set_or_remove_a_key_that_it_has_read() {
+    let log = Log::default();
+    let _log = tracing::subscriber::set_default(log.clone());
+    for nodes in [1, 3] {
+        let cluster = builder().nodes(nodes).start().unwrap();
+        cluster.run(async {
+            let map = cluster.topic(0, "/map/1").unwrap().map::<u32>();
+            map.set("a", &7).await.unwrap();
+            let client = cluster.connect(0, "/live").await.unwrap();
+            let channel = client.subscribe("/map/1").await.unwrap();
+            for steps in [
+                "get a, set a",
+                "get a, get b, remove a",
+                "get missing, set missing",
+                "entries, set b",
+                "entries, get b, remove a",
+            ] {
+                let error = channel.call::<()>("steps", steps).await.unwrap_err();
+                assert_eq!(error.code(), Some("internal"), "{steps}");
+                assert!(!error.to_string().contains("overwrite"), "{error}");
+            }
+            assert_eq!(map.entries().await, Ok(entries([("a", 7)])));
+        });
+    }
+    let line = log.line_with("two such calls at once would lose a write");
+    assert!(line.contains("`Channel::transact`") && line.contains("`overwrite`"), "{line}");
+}
+
+#[test]
+fn a_handler_can_overwrite_what_it_has_read_and_set_other_keys() {
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let map = cluster.topic(1, "/map/1").unwrap().map::<u32>();
+        let client = cluster.connect(0, "/live").await.unwrap();
+        let channel = client.subscribe("/map/1").await.unwrap();
+        for (steps, expected) in [
+            ("get b, set a, get a", entries([("a", 1)])),
+            ("other entries, remove a, set b", entries([("b", 1)])),
+            ("get b, overwrite b", entries([("b", 2)])),
+            ("entries, overwrite-none b, overwrite c", entries([("c", 2)])),
+            ("clear, set c, set d", entries([("c", 1), ("d", 1)])),
+            ("entries, clear", entries([])),
+        ] {
+            channel.call::<()>("steps", steps).await.unwrap();
+            assert_eq!(map.entries().await, Ok(expected), "{steps}");
+        }
+        map.set("a", &1).await.expect("outside a handler, reads do not count");
+    });
+}
+
+#[test]
+fn neither_the_reads_of_a_guard_nor_those_of_an_earlier_run_count() {
+    async fn guard(topic: Topic) -> Result<Allow> {
+        topic.map::<u32>().entries().await?;
+        Ok(Allow::write())
+    }
+    async fn work(State(runs): State<Arc<AtomicU32>>, topic: Topic) -> Result {
+        let map = topic.map::<u32>();
+        map.set("a", &1).await?;
+        map.get("a").await?;
+        if runs.fetch_add(1, Relaxed) == 0 {
+            return Err(Retry::because("the database is away").into());
+        }
+        Ok(())
+    }
+    let runs = Arc::new(AtomicU32::new(0));
+    let channel = Channel::new(guard).map().on("work", work);
+    let app = App::with_state(Arc::clone(&runs)).channel("/map", channel);
+    let cluster = Cluster::builder(1).mount(app).start().unwrap();
+    cluster.run(async {
+        let client = cluster.connect(0, "/live").await.unwrap();
+        client.subscribe("/map").await.unwrap().call::<()>("work", ()).await.unwrap();
+    });
+    assert_eq!(runs.load(Relaxed), 2);
+}
+
+#[test]
+fn a_cleared_map_is_empty_on_all_nodes_and_no_longer_listed() {
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let map = |node, name| cluster.topic(node, name).unwrap().map::<u32>();
+        for name in ["/map/2", "/map/1", "/other"] {
+            map(0, name).set("a", &1).await.unwrap();
+        }
+        cluster.topic(0, "/map/1").unwrap().map().set("of another type", &true).await.unwrap();
+        let handle = cluster.handle(1);
+        let listed = async |pattern| {
+            let names = handle.maps(pattern).await.unwrap();
+            names.iter().map(ToString::to_string).collect::<Vec<_>>()
+        };
+        assert_eq!(listed("/map/{name}").await, ["/map/1", "/map/2"]);
+
+        map(2, "/map/1").clear().await.unwrap();
+        assert_eq!(map(0, "/map/1").entries().await, Ok(entries([])));
+        assert_eq!(listed("*").await, ["/map/2", "/other"]);
+        map(2, "/map/1").clear().await.expect("an empty map can be cleared");
+        assert!(matches!(handle.maps("/map/{").await, Err(MapError::InvalidPattern(_))));
+    });
+}
+
+#[test]
+fn a_map_of_100_000_keys_can_be_cleared() {
+    let builder = builder().nodes(1).core_limits(|limits| {
+        limits.maps.keys = 100_000;
+        limits.maps.bytes = 64 << 20;
+    });
+    let cluster = builder.start().unwrap();
+    cluster.run(async {
+        let map = cluster.topic(0, "/map/1").unwrap().map::<u32>();
+        for key in 0..100_000 {
+            map.set(key, &key).await.unwrap();
+        }
+        map.clear().await.unwrap();
+        assert_eq!(map.entries().await.unwrap().len(), 0);
     });
 }
 

@@ -349,7 +349,7 @@ fn a_second_run_on_the_other_side_of_a_partition_revives_no_key() {
 fn a_retry_counts_once_and_leaves_its_last_value_unless_a_later_write_has_come() {
     async fn work(State(runs): State<Runs>, room: Topic) -> Result {
         let (run, map) = (runs.begin(), room.map::<u32>());
-        map.set("count", &(map.get("count").await?.unwrap_or(0) + 1)).await?;
+        map.overwrite("count", &(map.get("count").await?.unwrap_or(0) + 1)).await?;
         map.set("attempt", &run).await?;
         map.set("removed", &run).await?;
         if run < 3 { Err(Retry::because("the database is away").into()) } else { Ok(()) }
@@ -377,10 +377,10 @@ fn a_second_run_reads_maps_as_its_first_run_did() {
     async fn order(State(runs): State<Runs>, room: Topic) -> Result<(u32, usize)> {
         let map = room.map::<u32>();
         let (number, known) = (map.get("last").await?.unwrap_or(0) + 1, map.entries().await?.len());
-        map.set("last", &number).await?;
+        map.overwrite("last", &number).await?;
         runs.begin();
         sleep(5 * SECOND).await;
-        map.set(number, &map.get("last").await?.unwrap_or(0)).await?;
+        map.overwrite(number, &map.get("last").await?.unwrap_or(0)).await?;
         Ok((number, known))
     }
     for (nodes, deaths) in [(3, 1), (1, 2)] {
