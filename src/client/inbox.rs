@@ -463,10 +463,17 @@ impl ReceiveQueue {
         self.followers.iter().any(|(followed, _)| followed == topic)
     }
 
-    /// Sends an event to the shared states that follow `topic`. A state whose queue is full misses it.
+    /// Sends an event to the shared states that follow `topic`. A state whose queue is full gets a gap instead.
     pub(super) fn notify_followers(&self, topic: &str, event: &Event) {
         for (_, follower) in self.followers.iter().filter(|(followed, _)| followed == topic) {
-            let _ = follower.try_send(event.clone()); // The next version or checksum shows the hole.
+            // The last free slot is for a gap, so that a follower never takes the rest of a transaction for all of it.
+            let event = match event {
+                Event::Message(Received { topic, .. }) if follower.capacity() <= 1 => {
+                    Event::Gap { topic: topic.clone(), from: String::new(), to: String::new() }
+                }
+                _ => event.clone(),
+            };
+            let _ = follower.try_send(event); // A full queue ends with a gap already.
         }
     }
 
@@ -815,6 +822,24 @@ mod tests {
         };
         inbox.route_frame(change, false);
         assert!(!inbox.seen.record(&topic, second, cause));
+    }
+
+    #[test]
+    fn a_state_gets_a_gap_for_the_changes_that_do_not_fit_into_its_queue() {
+        let mut inbox = ReceiveQueue::new(false);
+        let (follower, mut changes) = mpsc::channel(2);
+        inbox.followers.push(("/list".to_owned(), follower));
+        let change = Event::Message(Received {
+            id: MessageId::new(NodeId::from_bits(1), Seq::FIRST),
+            topic: TopicName::parse("/list").unwrap(),
+            message: r#"{"version":1}"#.into(),
+            order: None,
+        });
+        for _ in 0..3 {
+            inbox.notify_followers("/list", &change);
+        }
+        assert!(matches!(changes.try_recv(), Ok(Event::Message(_))));
+        assert!(matches!(changes.try_recv(), Ok(Event::Gap { .. })));
     }
 
     #[test]
