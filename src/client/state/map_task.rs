@@ -23,7 +23,6 @@ use super::{
 use crate::{
     base::clock,
     client::{errors::SubscribeError, inbox::Event},
-    message::Message,
     proto::wire::map_event::MapEvent,
 };
 
@@ -93,12 +92,17 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
                     map.handle_event(event);
                     false
                 }
-                None => !is_loading && !map.try_confirm(checksum_in(&received.message)),
+                None => {
+                    let notice: Value = received.message.parse_json().unwrap_or_default();
+                    let checksum = notice["version"].as_u64().unwrap_or(0);
+                    notice["reset"] == true || (!is_loading && !map.try_confirm(checksum))
+                }
             },
             Event::ChannelEnded { reason, .. } => return Err(self.why_ended(reason)),
             _ => true,
         };
         if is_stale {
+            map.handle_gap();
             self.follower.lock().handle_received(ReceivedChange::Reset, clock::now());
         }
         Ok(())
@@ -136,8 +140,4 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
         }
         Ok(())
     }
-}
-
-fn checksum_in(notice: &Message) -> u64 {
-    notice.parse_json::<Value>().unwrap_or_default()["version"].as_u64().unwrap_or(0)
 }

@@ -17,6 +17,12 @@ pub(crate) struct MapEvent<'a> {
     /// `None` for a removal.
     pub(crate) value: Option<&'a RawValue>,
     pub(crate) order: SortKey,
+    /// True if further writes of the same transaction follow. Only a table has transactions.
+    #[cfg_attr(
+        not(feature = "client"),
+        allow(dead_code, reason = "only a client holds writes back")
+    )]
+    pub(crate) has_more: bool,
 }
 
 impl<'a> MapEvent<'a> {
@@ -28,15 +34,17 @@ impl<'a> MapEvent<'a> {
             key: Cow<'a, str>,
             value: Option<&'a RawValue>,
             order: &'a str,
+            #[serde(default)]
+            more: bool,
         }
 
         let Named { name, data, .. } = Named::parse(message)?;
-        let Fields { key, value, order } = serde_json::from_str(data.get()).ok()?;
+        let Fields { key, value, order, more } = serde_json::from_str(data.get()).ok()?;
         let value = match &*name {
             "map:set" => Some(value.unwrap_or(RawValue::NULL)),
             "map:remove" => None,
             _ => return None,
         };
-        Some(Self { key, value, order: order.parse().ok()? })
+        Some(Self { key, value, order: order.parse().ok()?, has_more: more })
     }
 }

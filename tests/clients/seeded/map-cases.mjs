@@ -1,4 +1,4 @@
-// Known cases for the work that a large map costs a page. `cases.mjs` runs them.
+// Known cases for the work that a large map costs a page, and for tables. `cases.mjs` runs them.
 
 import assert from "node:assert/strict";
 import { mock } from "node:test";
@@ -15,7 +15,95 @@ function serveMap(cluster) {
   return () => loads;
 }
 
+/** @type {(number: number) => string} */
+const orderOf = (number) => number.toString(16).padStart(32, "0");
+
+/**
+ * Lets the board be an empty table, and follows it. `table` has the floor of the next load, and counts the loads.
+ * `shown` has the number of keys of each state that the page has shown.
+ * @param {any} world
+ */
+async function followTable({ open, clock, cluster }) {
+  const table = { floor: orderOf(0), loads: 0 };
+  const shown = new Set();
+  cluster.isApp = true;
+  cluster.board.load = () => ((table.loads += 1), JSON.stringify({ version: 0, state: {}, orders: {}, floor: table.floor }));
+  const copy = (await open()).client.follow(BOARD, {}, { onChange: ({ state }) => void shown.add(Object.keys(state ?? {}).length) });
+  await clock.pass(1000);
+  /** @type {(key: string, number: number, more?: true) => void} */
+  const write = (key, number, more) => void cluster.publish(BOARD, JSON.stringify(["map:set", { key, value: 1, order: orderOf(number), more }]));
+  return { table, copy, shown, write };
+}
+
 export const MAP_CASES = {
+  async "the writes of a transaction appear together, and other messages pass them"(world) {
+    const { table, copy, shown, write } = await followTable(world);
+    const heard = [];
+    copy.on("sold", (dish) => void heard.push(dish));
+    for (let number = 1; number < 20_000; number++) write(`key ${number}`, number, true);
+    world.cluster.publish(BOARD, '{"version":123456}');
+    world.cluster.publish(BOARD, '["sold","soup"]');
+    await world.clock.pass(5000);
+    assert.deepEqual([copy.state, heard], [{}, ["soup"]]);
+    write("last", 20_000);
+    await world.clock.pass(1000);
+    assert.deepEqual([[...shown], table.loads], [[0, 20_000], 1]);
+  },
+
+  async "a repeated write does not end a later transaction"(world) {
+    const { copy, write } = await followTable(world);
+    write("a", 1);
+    write("b", 2, true);
+    write("a", 1);
+    await world.clock.pass(1000);
+    assert.deepEqual(copy.state, { a: 1 });
+    write("c", 3);
+    await world.clock.pass(1000);
+    assert.deepEqual(copy.state, { a: 1, b: 1, c: 1 });
+  },
+
+  async "a table shows no part of a transaction that a gap or a reset has cut"(world) {
+    const { clock, cluster } = world;
+    const { table, copy, shown, write } = await followTable(world);
+    cluster.loadMs = 2000;
+    for (const cut of [() => cluster.write({ gap: BOARD, from: "p1", to: "p2" }), () => cluster.publish(BOARD, '{"version":0,"reset":true}')]) {
+      write("before", 1, true);
+      await clock.pass(100);
+      cut();
+      write("after", 3);
+      await clock.pass(5000);
+    }
+    assert.deepEqual([[...shown], table.loads], [[0], 3]);
+    write("later", 4);
+    await clock.pass(1000);
+    assert.deepEqual(copy.state, { later: 1 });
+  },
+
+  async "writes up to the floor of the latest load are ignored"(world) {
+    const { clock, cluster } = world;
+    const { table, copy, write } = await followTable(world);
+    cluster.loadMs = 2000;
+    table.floor = orderOf(5);
+    cluster.publish(BOARD, '{"version":123456}');
+    await clock.pass(1000);
+    write("recent", 1);
+    write("held", 2, true);
+    await clock.pass(4000);
+    write("late", 5);
+    write("new", 6);
+    await clock.pass(1000);
+    assert.deepEqual(copy.state, { new: 1 });
+
+    for (const { floor, number } of [{ floor: orderOf(2), number: 3 }, { floor: undefined, number: 1 }]) {
+      table.floor = floor;
+      cluster.publish(BOARD, '{"version":123456}');
+      await clock.pass(5000);
+      write("old", number);
+      await clock.pass(1000);
+      assert.deepEqual(copy.state, { old: 1 });
+    }
+  },
+
   async "a checksum that arrives during a map's first load causes no second one"({ open, clock, cluster }) {
     const loads = serveMap(cluster);
     cluster.loadMs = 2000;

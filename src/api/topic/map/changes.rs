@@ -103,7 +103,7 @@ impl<T> MapChanges<T> {
 
     fn handle_event(&mut self, event: SubscriptionEvent) {
         let SubscriptionEvent::Message(published) = event else { return self.compare() };
-        let Some(MapEvent { key, value, order }) = MapEvent::parse(&published.message) else {
+        let Some(MapEvent { key, value, order, .. }) = MapEvent::parse(&published.message) else {
             return;
         };
         let is_news =

@@ -208,7 +208,7 @@ class FollowedState {
       postman.listen("onUser", () => this.#restart(null)),
       postman.listen("onOpen", () => this.#handleOpen()),
     ];
-    this.#stops.push(postman.listen("onRecheck", () => this.#copy.reload()));
+    this.#stops.push(postman.listen("onRecheck", () => this.#reload()));
     this.#stops.push(postman.listen("onOwnChange", (/** @type {string} */ of) => of === topic && this.#advance()));
   }
 
@@ -367,10 +367,18 @@ class FollowedState {
   #handleMessage(message) {
     if (this.#end !== null) return;
     if (Number.isSafeInteger(message?.version)) {
+      if (message.reset === true) this.#map.handleGap();
       if (!this.#map.isLoaded) this.#copy.handleMessage(message);
-      else if (!this.#copy.isLoading && !this.#map.tryConfirm(message.version)) this.#copy.reload();
+      else if (message.reset === true) this.#copy.reload();
+      else if (!this.#copy.isLoading && !this.#map.tryConfirm(message.version)) this.#reload();
     } else if (!this.#map.tryHandleEvent(message)) return;
     this.#advance();
+  }
+
+  /** Plans a load of the whole state, which replaces the writes that a table holds back. */
+  #reload() {
+    this.#map.handleGap();
+    this.#copy.reload();
   }
 
   /** @type {(event: import("./events.js").NamedEvent, info: object) => Promise<unknown> | undefined} */
@@ -385,6 +393,7 @@ class FollowedState {
    */
   #handleGap(gap) {
     if (this.#end !== null) return;
+    this.#map.handleGap();
     if (this.#map.isLoaded) this.#copy.reload();
     else this.#copy.handleGap();
     this.#advance();

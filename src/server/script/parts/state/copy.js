@@ -26,7 +26,7 @@ const RECENT_CHANGES_LIMIT = 64;
 export const WINDOW_ROWS = 5000;
 
 /**
- * @typedef {{ version: number, state?: any, cursor?: string, start?: number, orders?: Record<string, string> }} Loaded The result of a load. `state` is missing if the client already had this version. Only a map has `orders`.
+ * @typedef {{ version: number, state?: any, cursor?: string, start?: number, orders?: Record<string, string>, floor?: string }} Loaded The result of a load. `state` is missing if the client already had this version. Only a map or a table has `orders`, and only a table has `floor`.
  * @typedef {{ version: number, confirmed: any, window: RowWindow, isVersioned: boolean }} SavedCopy
  * @typedef {{ change: any, text: string, number: number, version?: number, expectedBy?: number, wasTried?: boolean }} OwnChange It has a version once it is answered,
  * and was tried once its reducer has run. While it has `expectedBy`, its version causes no load.
