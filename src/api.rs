@@ -22,6 +22,8 @@ pub(crate) mod session;
 pub(crate) mod state;
 pub(crate) mod streams;
 pub(crate) mod subscription;
+#[cfg(feature = "tables")]
+pub(crate) mod table_errors;
 pub(crate) mod topic;
 pub(crate) mod users;
 pub(crate) mod websocket;

@@ -97,8 +97,16 @@ impl Routes {
         hub.with(|core, _| core.set_channel_topics(is_channel));
         let requesters = LatestRequests::default();
         let bare_sockets = BareSockets::default();
-        let directory =
-            Arc::new(ClusterLookup { table, hub, members, clients, requesters, bare_sockets });
+        let directory = Arc::new(ClusterLookup {
+            table,
+            hub,
+            members,
+            clients,
+            requesters,
+            bare_sockets,
+            #[cfg(feature = "tables")]
+            tables: Default::default(),
+        });
         directory.table.cluster.set(&directory);
         let routes = Arc::new(Self { directory, mailboxes: Mutex::default(), has_guards });
         let receivers: Weak<Self> = Arc::downgrade(&routes);

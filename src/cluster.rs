@@ -32,6 +32,8 @@ pub(crate) mod network;
 mod own_address;
 mod peer_requests;
 pub(crate) mod seeds;
+#[cfg(feature = "tables")]
+mod table_streams;
 mod thread;
 
 pub use backplane::{Backplane, Carrier, Datagram, Datagrams};

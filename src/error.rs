@@ -68,6 +68,22 @@ pub enum Error {
     /// See [`StreamError`].
     #[error(transparent)]
     Stream(#[from] StreamError),
+    /// A backup was not written or not restored.
+    #[cfg(feature = "tables")]
+    #[error(transparent)]
+    Backup(#[from] crate::api::table_errors::BackupError),
+    /// The tables were not recovered.
+    #[cfg(feature = "tables")]
+    #[error(transparent)]
+    Recover(#[from] crate::api::table_errors::RecoverError),
+    /// A table was not read or changed.
+    #[cfg(feature = "tables")]
+    #[error(transparent)]
+    Table(#[from] crate::api::table_errors::TableError),
+    /// A transaction has no result.
+    #[cfg(feature = "tables")]
+    #[error(transparent)]
+    Transact(#[from] crate::api::table_errors::TransactError),
 }
 
 impl fmt::Debug for Error {
@@ -79,6 +95,14 @@ impl fmt::Debug for Error {
                 #[cfg(feature = "control")]
                 Self::Control(error) => f.debug_tuple("Control").field(error).finish(),
                 Self::Dismiss(error) => f.debug_tuple("Dismiss").field(error).finish(),
+                #[cfg(feature = "tables")]
+                Self::Backup(error) => f.debug_tuple("Backup").field(error).finish(),
+                #[cfg(feature = "tables")]
+                Self::Recover(error) => f.debug_tuple("Recover").field(error).finish(),
+                #[cfg(feature = "tables")]
+                Self::Table(error) => f.debug_tuple("Table").field(error).finish(),
+                #[cfg(feature = "tables")]
+                Self::Transact(error) => f.debug_tuple("Transact").field(error).finish(),
                 Self::InvalidPattern(error) => {
                     f.debug_tuple("InvalidPattern").field(error).finish()
                 }

@@ -39,6 +39,8 @@ mod load;
 mod mailbox;
 mod members;
 mod missed_ends;
+#[cfg(feature = "tables")]
+mod peer_streams;
 mod presence;
 mod push_scope;
 mod questions;
@@ -154,6 +156,8 @@ pub(crate) use gate::{
 #[cfg(feature = "sqlx-0_9")]
 pub(crate) use joined::JoinedMark;
 pub(crate) use lending::LastLoan;
+#[cfg(feature = "tables")]
+pub(crate) use peer_streams::{Dial, PeerStream};
 pub(crate) use presence::{LISTED, OnlineFeed, Presence, PresenceFeed, PresenceSharing};
 pub use presence::{OnlineChange, PresenceChange};
 #[cfg(feature = "control")]
@@ -174,9 +178,13 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(25);
 /// The reason that a client receives when its credential has expired.
 pub(crate) const EXPIRED: &str = "the credential has expired; connect again with a new one";
 
-/// What an application must do before it may write to a map.
-pub(crate) const NO_STORE: &str = "a restart would empty the maps, because the node has no store: add `.store(\"data\")` to its \
+/// What an application must do before it may write to a map or a table.
+pub(crate) const NO_STORE: &str = "a restart would empty the maps and tables, because the node has no store: add `.store(\"data\")` to its \
     builder, or set EXOSPHERE_STORE. If they may be lost, add `.memory_only()`, or set EXOSPHERE_MEMORY_ONLY=true";
+
+/// The kinds of the warnings about tables, besides `clock`.
+#[cfg(any(feature = "control", feature = "tables"))]
+pub(crate) const TABLE_WARNINGS: [&str; 4] = ["no_majority", "no_spare", "set_aside", "tables"];
 
 /// The next step of an attachment.
 #[derive(Debug)]
@@ -228,6 +236,8 @@ pub(crate) struct Hub {
     store_writer: OnceLock<StoreWriter>,
     /// False if the application has chosen neither a store nor memory for its maps.
     keeps_maps: bool,
+    /// The kind and the text of each current warning about tables.
+    table_warnings: Mutex<Vec<(&'static str, String)>>,
 }
 
 /// Everything that the hub's lock guards: the core, and the tasks and callers that wait for it.
@@ -354,6 +364,7 @@ impl Hub {
             awaited: awaited::LastCount::default(),
             store_writer: OnceLock::new(),
             keeps_maps: true,
+            table_warnings: Mutex::default(),
         }
     }
 
@@ -380,6 +391,15 @@ impl Hub {
 
     pub(crate) fn warnings(&self) -> &Warnings {
         &self.warnings
+    }
+
+    #[cfg(feature = "tables")]
+    pub(crate) fn set_table_warnings(&self, warnings: Vec<(&'static str, String)>) {
+        *self.table_warnings.lock() = warnings;
+    }
+
+    pub(crate) fn table_warnings(&self) -> Vec<(&'static str, String)> {
+        self.table_warnings.lock().clone()
     }
 
     pub(crate) fn watched_files(&self) -> &WatchedFiles {

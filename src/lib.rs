@@ -143,6 +143,7 @@ mod docs {
     #[doc = include_str!("../docs/settings.md")]
     #[doc = include_str!("../docs/streams.md")]
     #[doc = include_str!("../docs/topics.md")]
+    #[cfg_attr(feature = "tables", doc = include_str!("../docs/tables.md"))]
     #[cfg_attr(feature = "client", doc = include_str!("../docs/asking.md"))]
     #[cfg_attr(feature = "client", doc = include_str!("../docs/rust-client.md"))]
     #[cfg_attr(all(feature = "client", feature = "sim"), doc = include_str!("../docs/testing.md"))]
@@ -167,6 +168,8 @@ mod error;
 #[cfg(all(fuzzing, feature = "node"))]
 #[doc(hidden)]
 pub mod fuzz;
+#[cfg(feature = "tables")]
+mod group;
 #[cfg(feature = "node")]
 mod hub;
 pub mod id;
@@ -206,6 +209,18 @@ pub mod sim;
 pub mod socketio;
 #[cfg(feature = "node")]
 mod store;
+/// Tables: values in the cluster itself, which only transactions change.
+///
+/// A transaction is a function that takes [`Tx`](tables::Tx). [`Channel::transact`](live::Channel::transact) makes one the
+/// handler of a call, and [`ClusterHandle::transact`] runs one anywhere else. It is serializable, commits once, and is on
+/// the disks of a majority before its answer.
+#[cfg(feature = "tables")]
+pub mod tables {
+    pub use crate::{
+        api::table_errors::{BackupError, RecoverError, TableError, TransactError},
+        live::tables::{BackupSummary, Table, TableChange, TableChanges, Tx},
+    };
+}
 /// The TypeScript types of an [`App`](live::App)'s channels, for its pages.
 ///
 /// Make each channel [`Typed`](typescript::Typed), and let a test call

@@ -28,6 +28,7 @@
 //! | [guard](Channel::new) | [`Path`], [`Principal`], `Option<Principal>`, [`Claims`], [`Topic`], [`ClusterHandle`](crate::ClusterHandle), [your own](functions::Extract) | [`Allow`] |
 //! | [load](Channel::load) | a guard's arguments, [`Granted`], [`Rows`] | [`Versioned`] |
 //! | [handler](Channel::on) | a guard's arguments, [`Granted`], [`Data`], [`Caller`] | its answer, or [`Changed`] |
+//! | [transaction](Channel::transact), without `async` | a guard's arguments, [`Granted`], [`Data`], [`tables::Tx`](crate::tables::Tx) | its answer |
 //! | [query](Channel::query) | a guard's arguments, [`Granted`], [`Data`] | its answer |
 //!
 //! `use exosphere::live::*` imports all that a usual application needs, also the types of the optional features, such as
@@ -75,6 +76,8 @@ pub(crate) mod postgres;
 mod sign_in;
 #[cfg(all(feature = "live", feature = "sim"))]
 mod simulated;
+#[cfg(feature = "tables")]
+pub(crate) mod tables;
 /// The values that the cluster keeps for a topic: see [`Topic::map`] and [`Channel::map`].
 #[cfg(feature = "live")]
 pub mod topic_map {

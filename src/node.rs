@@ -31,6 +31,8 @@ mod socketio;
 mod start_error;
 mod startup;
 mod statistics;
+#[cfg(feature = "tables")]
+mod tables;
 mod urls;
 mod warnings;
 
@@ -354,6 +356,8 @@ impl Node {
                 );
             }
             self.finish_exclusives(step_end).await;
+            #[cfg(feature = "tables")]
+            self.tables().leave().await;
             let not_handed_over = mesh.leave(SHUTDOWN_STEP, end).await;
             hub.tasks().shutdown(SHUTDOWN_STEP).await;
             hub.close_store(SHUTDOWN_STEP).await;

@@ -46,11 +46,16 @@ mod replica;
 mod replication;
 mod safety;
 mod sessions;
+#[cfg(feature = "tables")]
+pub mod tables;
 #[cfg(test)]
 pub(crate) mod testing;
 mod time;
 mod tools;
 pub mod wire;
+
+#[cfg(feature = "node")]
+pub(crate) use limits::{TABLE_BYTES, TOTAL_TABLE_BYTES};
 
 #[cfg(feature = "node")]
 pub(crate) use self::core::BegunPush;

@@ -13,6 +13,7 @@ mod node;
 #[cfg_attr(not(feature = "sim"), expect(unreachable_pub, reason = "only tests get these reports"))]
 mod refusal;
 mod session;
+mod tables;
 
 use std::num::NonZeroUsize;
 
@@ -33,6 +34,7 @@ pub(crate) use session::{
     ConnectionReport, ExplanationReport, MembershipReport, PersonReport, PresenceReport,
     RequestReport, SessionDetails, SessionFilter, SessionReport, StepReport, end_of,
 };
+pub use tables::{RecoveryReport, TableMemberReport, TablesReport};
 
 // The tests of this repository read a node's own report. It may change at any time.
 #[cfg(feature = "sim")]

@@ -85,6 +85,10 @@ mod node;
 #[cfg(feature = "socketio")]
 mod socketio;
 mod store;
+#[cfg(feature = "tables")]
+mod table_disk;
+#[cfg(feature = "tables")]
+mod tables;
 
 pub use client::Client;
 pub use cluster::{Builder, Cluster};
@@ -92,3 +96,5 @@ pub use cluster::{Builder, Cluster};
 pub use http::Entrance;
 #[cfg(feature = "socketio")]
 pub use socketio::SocketIoClient;
+#[cfg(feature = "tables")]
+pub use table_disk::TableDisk;

@@ -11,6 +11,7 @@
 //!   7.journal         what happened then, one record after another
 //!   8.checkpoint      all that was known when journal 8 began
 //!   8.journal         what happened since
+//!   tables/           the log and the snapshot of the tables, if the cluster has any
 //!   5.journal.damaged a file that could not be read, until an operator deletes it
 //! ```
 //!
@@ -62,6 +63,8 @@ mod head;
 pub(crate) mod licenses;
 mod reader;
 mod record;
+#[cfg(feature = "tables")]
+pub(crate) mod table_file;
 #[cfg(test)]
 mod tests;
 
@@ -69,6 +72,8 @@ use std::{fmt, io};
 
 use thiserror::Error;
 
+#[cfg(feature = "tables")]
+pub(crate) use directory::Append;
 pub(crate) use directory::{Directory, Files};
 pub(crate) use disk_store::DiskStore;
 pub(crate) use reader::{Loaded, kept_files, recover, writers};

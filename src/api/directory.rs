@@ -35,6 +35,9 @@ pub(crate) struct ClusterLookup {
     pub(crate) clients: Tasks,
     pub(crate) requesters: LatestRequests,
     pub(crate) bare_sockets: BareSockets,
+    /// Set while the node starts.
+    #[cfg(feature = "tables")]
+    pub(crate) tables: OnceLock<Arc<crate::group::Tables>>,
 }
 
 impl ClusterLookup {

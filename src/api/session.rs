@@ -476,6 +476,22 @@ impl ClusterHandle {
         Self { directory }
     }
 
+    #[cfg(feature = "tables")]
+    pub(crate) fn hub(&self) -> &Arc<crate::hub::Hub> {
+        &self.directory.hub
+    }
+
+    #[cfg(feature = "tables")]
+    pub(crate) fn tables(&self) -> Option<&Arc<crate::group::Tables>> {
+        self.directory.tables.get()
+    }
+
+    /// Returns a topic, which may be one of the library.
+    #[cfg(feature = "tables")]
+    pub(crate) fn any_topic(&self, name: TopicName) -> Topic {
+        Topic::new(name, Arc::clone(&self.directory.hub))
+    }
+
     /// Returns the id of the node that runs the handler.
     pub fn node(&self) -> NodeId {
         self.directory.hub.id()

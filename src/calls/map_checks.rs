@@ -6,13 +6,13 @@
 use std::{sync::Arc, time::Duration};
 
 use super::ClusterLookup;
-use crate::id::TopicName;
+use crate::{id::TopicName, proto::wire::maps::Checksum};
 
 impl ClusterLookup {
     /// Sends the checksum of a topic's map to the clients that follow it here, until there are none. While neither the
     /// map nor its clients change, the pauses double.
     pub(super) async fn check_map(self: &Arc<Self>, topic: &TopicName, interval: Duration) {
-        let mut last_size = None;
+        let mut last_checksum = None;
         let mut quiet_rounds = 0_u64;
         loop {
             tokio::time::sleep(interval).await;
@@ -27,12 +27,29 @@ impl ClusterLookup {
                 }
                 new_client.is_some()
             };
-            let size = self.hub.read(|core| core.replica().maps().size_of(topic));
-            let has_changed = last_size.replace(size) != Some(size);
+            let checksum = self.checksum_of(topic);
+            let has_changed = std::mem::replace(&mut last_checksum, checksum) != checksum;
             quiet_rounds = if has_changed || has_new_client { 1 } else { quiet_rounds + 1 };
             if quiet_rounds.is_power_of_two() {
-                self.hub.with(|core, now| core.send_map_checksum(topic, now));
+                self.send_checksum(topic, checksum);
             }
+        }
+    }
+
+    /// Returns `None` for a table whose events are still under way.
+    fn checksum_of(&self, topic: &TopicName) -> Option<Checksum> {
+        #[cfg(feature = "tables")]
+        if self.hub.gate().channels.has_table(topic) {
+            return self.tables.get()?.settled_checksum(topic);
+        }
+        Some(self.hub.read(|core| core.replica().maps().size_of(topic).checksum))
+    }
+
+    fn send_checksum(&self, topic: &TopicName, checksum: Option<Checksum>) {
+        if !self.hub.gate().channels.has_table(topic) {
+            self.hub.with(|core, now| core.send_map_checksum(topic, now));
+        } else if let Some(checksum) = checksum {
+            self.hub.with(|core, now| core.send_checksum(topic, checksum, now));
         }
     }
 }

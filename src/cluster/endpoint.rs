@@ -339,7 +339,7 @@ const SEND_WINDOW_BYTES: u64 = 16 << 20;
 const MAX_UNI_STREAMS: u32 = 256;
 
 /// How many two-way streams a peer may have open. At the limit, the peer waits.
-const MAX_BIDI_STREAMS: u32 = 16;
+const MAX_BIDI_STREAMS: u32 = 48;
 
 /// How many bytes of unread datagrams are kept. At the limit, the oldest are dropped.
 const DATAGRAM_BYTES: usize = 256 << 10;

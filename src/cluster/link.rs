@@ -78,6 +78,8 @@ pub(super) struct LocalNode {
     pub(super) protocol: ProtocolRange,
     pub(super) gossip: Gossip,
     pub(super) peer_requests: PeerRequests,
+    #[cfg(feature = "tables")]
+    pub(super) table_streams: super::table_streams::Acceptor,
     /// `None` if the node does not limit the number of nodes.
     pub(super) enforcer: Option<Arc<Mutex<LicenseEnforcer>>>,
 }
@@ -249,8 +251,7 @@ pub(super) async fn run(
                 handle_end(&connection, ended, hub.warnings());
             }
             Ok(stream) = connection.accept_bi() => {
-                let answering = answer(Arc::clone(&local), stream).with_current_subscriber();
-                readers.spawn_on(answering, &local.application);
+                readers.spawn(answer(Arc::clone(&local), peer, stream).with_current_subscriber());
             },
             accepted = connection.accept_uni() => if let Ok(stream) = accepted {
                 if let Some(accepted_signal) = accepted_signal.take() {
@@ -263,9 +264,32 @@ pub(super) async fn run(
     }
 }
 
-async fn answer(local: Arc<LocalNode>, stream: (SendStream, RecvStream)) -> Result<(), LinkError> {
+/// Serves a stream that goes both ways. Its first byte says whether it belongs to tables, or carries a request.
+#[cfg_attr(
+    not(feature = "tables"),
+    expect(unused_variables, reason = "only tables ask who the peer is")
+)]
+async fn answer(
+    local: Arc<LocalNode>,
+    peer: NodeId,
+    (send, mut receive): (SendStream, RecvStream),
+) -> Result<(), LinkError> {
+    let code = read_code(&mut receive).await?;
+    #[cfg(feature = "tables")]
+    if code == Some(super::table_streams::TABLES) {
+        local.table_streams.accept(peer, (send, receive));
+        return Ok(());
+    }
+    let application = local.application.clone();
     // Ignore errors: the peer sees the failed stream too, and stops waiting for the answer.
-    let _ = local.peer_requests.answer(stream).await;
+    let answering = async move { _ = local.peer_requests.answer(code, (send, receive)).await };
+    let mut task = JoinSet::new();
+    task.spawn_on(answering.with_current_subscriber(), &application);
+    if let Some(Err(error)) = task.join_next().await
+        && let Ok(panic) = error.try_into_panic()
+    {
+        std::panic::resume_unwind(panic);
+    }
     Ok(())
 }
 

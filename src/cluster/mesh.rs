@@ -127,6 +127,22 @@ impl MeshConfig {
             && self.bind.is_none_or(|addr| addr.ip().is_loopback())
     }
 
+    /// Returns how many nodes must meet before they found tables. `None` if no setting says that, and the node looks for
+    /// peers beyond its machine.
+    #[cfg(feature = "tables")]
+    pub(crate) fn founders(&self) -> Option<usize> {
+        let further_seeds = self.discoveries.iter().map(|Discovery(method)| match method {
+            Method::Seeds(seeds) => seeds.len(),
+            _ => 0,
+        });
+        let seeds = self.seeds.len() + further_seeds.sum::<usize>();
+        let of_seeds = (seeds > 1).then_some(seeds / 2 + 1);
+        let of_minimum = (self.min_nodes > 0).then_some(self.min_nodes);
+        let stays_here = self.backplane.as_ref().is_none_or(Backplane::is_local)
+            && self.bind.into_iter().chain(self.advertise).all(|addr| addr.ip().is_loopback());
+        of_seeds.max(of_minimum).or_else(|| stays_here.then_some(1))
+    }
+
     /// Returns the unspecified address that the node is bound to, if it chooses the one that it advertises.
     fn automatic_address(&self) -> Option<IpAddr> {
         let is_chosen = self.advertise.is_none() && self.network.is_none();
@@ -356,6 +372,8 @@ impl Mesh {
             protocol: announcement.protocol,
             gossip,
             peer_requests: PeerRequests::new(),
+            #[cfg(feature = "tables")]
+            table_streams: Default::default(),
             enforcer: enforcer.map(|enforcer| Arc::new(Mutex::new(enforcer))),
         });
         if let Some(files) = files {
@@ -378,6 +396,11 @@ impl Mesh {
     /// Returns the address at which peers reach this node.
     pub(crate) fn addr(&self) -> SocketAddr {
         self.local.address.current()
+    }
+
+    #[cfg(feature = "tables")]
+    pub(super) fn local(&self) -> &Arc<LocalNode> {
+        &self.local
     }
 
     /// Returns the cluster's name.

@@ -63,6 +63,11 @@ impl PeerRequests {
         };
     }
 
+    /// Returns the connection to a peer.
+    pub(super) fn link(&self, peer: NodeId) -> Option<Connection> {
+        self.links.lock().get(&peer).cloned()
+    }
+
     /// Returns the connections to peers.
     pub(super) fn links(&self) -> Vec<(NodeId, Connection)> {
         let links = self.links.lock();
@@ -78,27 +83,24 @@ impl PeerRequests {
         if request.len() > MAX_QUESTION_BYTES {
             return Err(AskError::TooLong);
         }
-        let link = self.links.lock().get(&peer).cloned().ok_or(AskError::NoLink)?;
+        let link = self.link(peer).ok_or(AskError::NoLink)?;
         timeout(TIMEOUT, exchange(&link, request)).await.map_err(|_| AskError::Late)?
     }
 
-    /// Answers the request that a peer sends on a stream.
+    /// Answers the request that a peer sends on a stream, whose first byte was `code`.
     pub(super) async fn answer(
         &self,
+        code: Option<u8>,
         (mut send, mut receive): (SendStream, RecvStream),
     ) -> Result<(), AskError> {
-        let Some(handler) = self.handler.get() else {
+        let Some(handler) = self.handler.get().filter(|_| code == Some(QUESTION)) else {
             let _ = send.reset(NO_HANDLER.into()); // It fails only if the stream is gone.
             return Ok(());
         };
-        let read = timeout(TIMEOUT, read_to_end(&mut receive, 1 + MAX_QUESTION_BYTES)).await;
+        let read = timeout(TIMEOUT, read_to_end(&mut receive, MAX_QUESTION_BYTES)).await;
         let request = read.map_err(|_| AskError::Late)??.ok_or(AskError::TooLong)?;
-        if request.first() != Some(&QUESTION) {
-            let _ = send.reset(NO_HANDLER.into()); // A later version sent it.
-            return Ok(());
-        }
         let permit = self.answer_permits.acquire().await;
-        let answer = handler(request.slice(1..)).await;
+        let answer = handler(request).await;
         drop(permit);
         let _ = send.set_priority(PRIORITY); // It fails only if the stream is gone.
         send.write_all_chunks(&mut [answer]).await?;

@@ -27,8 +27,12 @@ pub(crate) struct ChannelKind {
     pub(crate) presence: Option<Arc<PresenceSharing>>,
     pub(crate) history: Option<History>,
     pub(crate) has_last_value: bool,
-    /// True if the shared state is the topic's map.
+    /// True if the shared state is the topic's map or its table. Clients see no difference.
     pub(crate) has_map: bool,
+    /// True if it is the table.
+    pub(crate) has_table: bool,
+    /// True if a handler is a transaction on tables.
+    pub(crate) has_transactions: bool,
     /// The names of the handlers that are queries.
     pub(crate) queries: Vec<&'static str>,
     /// Loads the shared state.
@@ -83,6 +87,16 @@ impl ChannelKinds {
         self.of(topic).is_some_and(|kind| kind.has_map)
     }
 
+    /// Returns whether the shared state of a topic is its table.
+    pub(crate) fn has_table(&self, topic: &str) -> bool {
+        self.of(topic).is_some_and(|kind| kind.has_table)
+    }
+
+    /// Returns whether any channel has a table or a transaction.
+    pub(crate) fn use_tables(&self) -> bool {
+        self.iter().any(|kind| kind.has_table || kind.has_transactions)
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = &ChannelKind> {
         self.0.iter().map(Arc::as_ref)
     }
@@ -103,17 +117,7 @@ impl Hub {
         topic: &str,
         part: ChannelPart<'_>,
     ) -> Result<(), Refusal> {
-        let Some(roster) = self.gate().roster.get() else { return Ok(()) };
-        let roster = roster.borrow().clone();
-        let matches = |pattern: &&str| {
-            // Comparing the fixed beginning saves parsing most patterns.
-            pattern.split('{').next().is_some_and(|fixed| topic.starts_with(fixed))
-                && Template::parse(pattern).is_ok_and(|template| template.matches(topic))
-        };
-        let Some(pattern) = roster.patterns_of_other_releases(part).into_iter().find(matches)
-        else {
-            return Ok(());
-        };
+        let Some(pattern) = self.pattern_of_peers(topic, part) else { return Ok(()) };
         let why = match part {
             ChannelPart::Guard => "only other nodes have this channel".to_owned(),
             ChannelPart::Load => "only other nodes have this state".to_owned(),
@@ -121,5 +125,16 @@ impl Hub {
         };
         self.warnings().note(Incident::Deploy, pattern, &why);
         Err(Refusal::own(code::UNAVAILABLE, format!("{why}: try again")))
+    }
+
+    /// Returns the pattern of a topic's channel, if that has `part` on a peer whose applications differ from this node's.
+    pub(crate) fn pattern_of_peers(&self, topic: &str, part: ChannelPart<'_>) -> Option<String> {
+        let roster = self.gate().roster.get()?.borrow().clone();
+        let matches = |pattern: &&str| {
+            // Comparing the fixed beginning saves parsing most patterns.
+            pattern.split('{').next().is_some_and(|fixed| topic.starts_with(fixed))
+                && Template::parse(pattern).is_ok_and(|template| template.matches(topic))
+        };
+        roster.patterns_of_other_releases(part).into_iter().find(matches).map(str::to_owned)
     }
 }

@@ -86,7 +86,7 @@ pub(crate) struct CurrentCall {
 
 /// What matters only if the handler runs in a transaction.
 #[derive(Default)]
-#[cfg_attr(not(feature = "sqlx-0_9"), expect(dead_code, reason = "there is no database"))]
+#[cfg_attr(not(feature = "sqlx-0_9"), allow(dead_code, reason = "there is no database"))]
 struct TransactionFacts {
     /// When the client gives the call up, in Unix milliseconds.
     until: Option<u64>,
@@ -335,7 +335,7 @@ impl CurrentCall {
     }
 }
 
-#[cfg(feature = "sqlx-0_9")]
+#[cfg(any(feature = "sqlx-0_9", feature = "tables"))]
 impl CurrentCall {
     /// Returns a random id that all runs of a call share that is not stored.
     pub(crate) fn id_on_this_node() -> String {
@@ -345,6 +345,7 @@ impl CurrentCall {
     }
 
     /// Returns whether the current call is stored, and another node has taken over its session.
+    #[cfg(feature = "sqlx-0_9")]
     pub(crate) fn has_moved(hub: &Hub) -> bool {
         let has_moved = |call: &Self| {
             let owner = hub.read(|core| core.replica().owner(call.session));
@@ -369,6 +370,7 @@ impl CurrentCall {
     }
 
     /// Runs a handler whose transaction is open.
+    #[cfg(feature = "sqlx-0_9")]
     pub(crate) async fn in_transaction<T>(handler: impl Future<Output = T>) -> T {
         let set_open =
             |is_open| CALL.try_with(|call| call.transaction.is_open.set(is_open)).unwrap_or(());

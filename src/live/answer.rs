@@ -113,7 +113,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Returns the answer of a handler that takes `Tx`.
-    #[cfg(feature = "sqlx-0_9")]
+    #[cfg(any(feature = "sqlx-0_9", feature = "tables"))]
     pub(super) fn into_answer(self) -> Result<Option<Message>> {
         if self.change.is_some() {
             return Err(

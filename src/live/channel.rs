@@ -4,6 +4,8 @@ use std::{any::Any, fmt, time::Duration};
 
 use serde::Serialize;
 
+#[cfg(feature = "tables")]
+use super::tables::{Immediate, Transaction, TransactionHandler};
 use super::{
     Allow, Result,
     answer::{Answer, Outcome},
@@ -67,6 +69,9 @@ pub(super) enum HandlerKind {
     ForWriters,
     ForReaders,
     Query,
+    /// A transaction on tables, for writers.
+    #[cfg_attr(not(feature = "tables"), expect(dead_code, reason = "there are no tables"))]
+    Transaction,
 }
 
 /// What a channel has besides its functions.
@@ -74,7 +79,9 @@ pub(super) enum HandlerKind {
 pub(super) struct Settings {
     pub(super) history: Option<History>,
     pub(super) has_last_value: bool,
+    /// True for a map and for a table.
     pub(super) has_map: bool,
+    pub(super) has_table: bool,
     /// True if the guard is a ready-made one.
     pub(super) has_constant_guard: bool,
     /// Up to how many people the presence lists, if there is one.
@@ -165,6 +172,33 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
         T: Answer,
     {
         self.add(name, HandlerKind::ForReaders, Unbound::new(handler, T::into_outcome))
+    }
+
+    /// Adds the handler of a call that is a transaction on [tables](crate::tables), for clients that may
+    /// [write](Allow::write). It is a function without `async`, and what it returns is the call's answer.
+    ///
+    /// It takes [`Tx`](crate::tables::Tx), and may take what a guard takes, [`Data`](super::Data) and
+    /// [`Granted`](super::Granted). It may run several times, so it must do nothing but compute and call `Tx`. The call
+    /// commits once, and each further try of it gets the first answer or refusal.
+    #[cfg(feature = "tables")]
+    #[doc(alias = "mutation", alias = "transaction")]
+    pub fn transact<A, F, T>(self, name: &'static str, transaction: F) -> Self
+    where
+        A: Arguments<S, TransactionHandler>,
+        F: Transaction<A, Output = Result<T>>,
+        T: Send + Serialize + 'static,
+    {
+        let handler = Unbound::new(Immediate(transaction), T::into_outcome);
+        self.add(name, HandlerKind::Transaction, handler)
+    }
+
+    /// Lets pages follow the [table](crate::tables::Table) that has the name of each topic, as they follow a
+    /// [map](Self::map). Each client that the guard admits may read all entries.
+    #[cfg(feature = "tables")]
+    pub fn table(mut self) -> Self {
+        self.settings.has_map = true;
+        self.settings.has_table = true;
+        self
     }
 
     /// Adds a function that only reads, such as a search, for each client that the guard admits. Its answer may have

@@ -205,6 +205,11 @@ impl Caller {
         CurrentCall::id()
     }
 
+    #[cfg(feature = "tables")]
+    pub(super) fn topic_name(&self) -> &crate::id::TopicName {
+        self.session.path()
+    }
+
     /// Returns a handle to the cluster, with its other topics and its users.
     pub fn cluster(&self) -> ClusterHandle {
         self.session.cluster()

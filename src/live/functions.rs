@@ -16,6 +16,8 @@ use crate::{
     id::Principal,
 };
 
+#[cfg(feature = "tables")]
+pub use super::tables::{Transaction, TransactionHandler};
 pub use super::{
     answer::{Answer, Outcome},
     extract::Extract,
@@ -44,6 +46,7 @@ pub trait Function<A>: Send + Sync + 'static {
     note = "a guard takes `Path<T>`, `Principal`, `Option<Principal>`, `Claims<T>`, `Topic` and `ClusterHandle`: only the sign-in sees the request",
     note = "a load also takes `Granted<T>`, `Rows` and `Tx`",
     note = "a handler also takes `Granted<T>`, `Caller`, `Tx`, and `Data<T>` with what the client has sent",
+    note = "only a handler of `Channel::transact`, a query, a guard and a load take `tables::Tx`",
     note = "a query takes the same as a handler, except `Caller`",
     note = "all take `State<T>`, where `T` is what `App::with_state` was given, or implements `FromRef` for that",
     note = "the `T` of `Data`, `Path` and `Claims` needs `#[derive(serde::Deserialize)]`",
@@ -179,6 +182,10 @@ pub(super) enum CallReason<'a> {
 }
 
 impl Context<'_> {
+    pub(super) fn add_prepared(&mut self, argument: Prepared) {
+        self.prepared.get_mut().push(argument);
+    }
+
     /// Takes the latest prepared argument of this type.
     pub(super) fn take_prepared<T: 'static>(&self) -> Option<T> {
         let mut prepared = self.prepared.lock();
@@ -293,14 +300,24 @@ impl<T> Bound<T> {
         reason: CallReason<'_>,
         prepared: Vec<Prepared>,
     ) -> Result<T> {
+        let context = self.prepare(reason, prepared).await?;
+        let running = (self.call)(&context)?;
+        running.await
+    }
+
+    /// Runs the function's extractors.
+    pub(super) async fn prepare<'a>(
+        &self,
+        reason: CallReason<'a>,
+        prepared: Vec<Prepared>,
+    ) -> Result<Context<'a>> {
         let mut context = Context { reason, prepared: prepared.into() };
         for extractor in &self.extractors {
             let extracting = extractor(&context)?;
             let argument = extracting.await?;
-            context.prepared.get_mut().push(argument);
+            context.add_prepared(argument);
         }
-        let running = (self.call)(&context)?;
-        running.await
+        Ok(context)
     }
 }
 

@@ -170,7 +170,8 @@ impl Run<'_> {
     async fn answer(&self) -> Result {
         let Self { handler, session, data, .. } = *self;
         let may_call = session.allowed().is_some_and(|allowed| {
-            allowed.may_write || handler.info.kind != HandlerKind::ForWriters
+            allowed.may_write
+                || matches!(handler.info.kind, HandlerKind::ForReaders | HandlerKind::Query)
         });
         if !may_call {
             let first = Box::pin(self.answer_again()).await;
@@ -182,6 +183,10 @@ impl Run<'_> {
                 database.query(call).await?.publish(session)?
             }
             Some((database, call)) => database.run(call).await?,
+            #[cfg(feature = "tables")]
+            None if handler.info.kind == HandlerKind::Transaction => {
+                Box::pin(super::tables::run_call(self.transactional())).await?
+            }
             None => {
                 CurrentCall::note_plain_run();
                 handler.function.call(CallReason::Call(session, data)).await?.publish(session)?
@@ -193,8 +198,16 @@ impl Run<'_> {
 
     /// Sets the outcome that an earlier run has committed, if there is one.
     async fn answer_again(&self) -> Option<Result> {
-        let (database, call) = self.in_database().filter(|_| !self.is_query())?;
-        Some(match database.look_up(call).await {
+        let first = match self.handler.info.kind {
+            HandlerKind::Query => return None,
+            #[cfg(feature = "tables")]
+            HandlerKind::Transaction => super::tables::answer_again(self.transactional()).await,
+            _ => {
+                let (database, call) = self.in_database()?;
+                database.look_up(call).await
+            }
+        };
+        Some(match first {
             Ok(answer) => {
                 CurrentCall::set_answer(answer?);
                 Ok(())
@@ -209,14 +222,14 @@ impl Run<'_> {
 
     /// Returns the database and its view of the call, if the handler takes `Tx`.
     fn in_database(&self) -> Option<(&dyn Transactions, TransactionalCall<'_>)> {
-        let Self { channel, handler: NamedHandler { info, function, .. }, session, data, .. } =
-            *self;
-        let database = channel.transactions.as_deref().filter(|_| function.transactions > 0)?;
+        let takes_tx = self.handler.function.transactions > 0;
+        Some((self.channel.transactions.as_deref().filter(|_| takes_tx)?, self.transactional()))
+    }
+
+    fn transactional(&self) -> TransactionalCall<'_> {
+        let Self { channel, handler: NamedHandler { info, function, .. }, session, data } = *self;
         let has_state = channel.has_state;
-        Some((
-            database,
-            TransactionalCall { session, name: info.name, data, handler: function, has_state },
-        ))
+        TransactionalCall { session, name: info.name, data, handler: function, has_state }
     }
 
     /// Adds the event's name to an error's cause, which the session logs. Warns if the error asks for another run.
@@ -280,7 +293,10 @@ impl AnyHandler for Handlers {
         message: &'a Message,
     ) -> BoxFuture<'a, Option<Result<(), CallError>>> {
         Box::pin(async move {
-            self.transactions.as_ref()?;
+            let is_transaction = |it: &NamedHandler| it.info.kind == HandlerKind::Transaction;
+            if self.transactions.is_none() && !self.handlers.iter().any(is_transaction) {
+                return None;
+            }
             let (handler, data) = self.find(session, message).ok()?;
             let run = Run { channel: self, handler, session, data };
             Some(run.answer_again().await?.map_err(HandlerError::into_call_error))

@@ -7,7 +7,7 @@ use http::HeaderMap;
 
 use super::{
     Result,
-    channel::BoundChannel,
+    channel::{BoundChannel, HandlerKind},
     functions::{Bound, CallReason},
     handlers::{Handlers, SLOW_AFTER},
     loads::Loads,
@@ -295,7 +295,7 @@ impl BoundChannel {
         }
         let keeps_events = self.settings.has_last_value || self.settings.history.is_some();
         if self.settings.has_map && (self.load.is_some() || keeps_events) {
-            return Err("a channel with `map` has no `load`, `history` or `last_value`: give them a channel of their own".to_owned());
+            return Err("a channel with `map` or `table` has no `load`, `history` or `last_value`: give them a channel of their own".to_owned());
         }
         if self.settings.presence.is_some_and(|listed| listed > MAX_LISTED) {
             return Err(format!("`Channel::presence_limit` is {MAX_LISTED} at most"));
@@ -355,6 +355,11 @@ impl BoundChannel {
             history: settings.history,
             has_last_value: settings.has_last_value,
             has_map: settings.has_map,
+            has_table: settings.has_table,
+            has_transactions: self
+                .handlers
+                .iter()
+                .any(|(it, _)| it.kind == HandlerKind::Transaction),
             queries: self.queries_and_calls().0,
             load: if settings.has_map {
                 Some(map_loads::loader(target.table.cluster.clone()))
@@ -379,6 +384,7 @@ impl BoundChannel {
             (!queries.is_empty()).then(|| format!("{pattern}: queries [{}]", queries.join(", ")));
         let size = settings.max_message_bytes.map(|bytes| format!(" of up to {bytes} bytes"));
         let size = size.unwrap_or_default();
+        let kept = if settings.has_table { "table" } else { "map" };
         let shown = [
             ("mount", Some(format!("{pattern}: calls [{}]{size}", calls.join(", ")))),
             ("mount", queries),
@@ -388,7 +394,7 @@ impl BoundChannel {
             ("share_presence", settings.presence.map(|listed| describe_presence(pattern, listed))),
             ("rate_limit", settings.rates.map(|rates| format!("{pattern}: {}", rates.describe()))),
             ("state", self.load.as_ref().map(|_| pattern.clone())),
-            ("state", settings.has_map.then(|| format!("{pattern}: a map"))),
+            ("state", settings.has_map.then(|| format!("{pattern}: a {kept}"))),
             (
                 "state_version",
                 self.version.as_ref().map(|(every, _)| format!("{pattern}: every {every:?}")),

@@ -39,6 +39,7 @@ pub(crate) trait Transactions: Send + Sync {
 }
 
 /// The call that the current task handles.
+#[derive(Clone, Copy)]
 #[cfg_attr(not(feature = "sqlx-0_9"), expect(dead_code, reason = "there is no database"))]
 pub(crate) struct TransactionalCall<'a> {
     pub(super) session: &'a Session,
@@ -54,4 +55,29 @@ pub(crate) struct TransactionalLoad<'a> {
     pub(super) topic: &'a TopicName,
     pub(super) function: &'a Bound<Versioned>,
     pub(super) reason: CallReason<'a>,
+}
+
+/// Refuses a call whose key has the outcome of a call with another [digest](digest_of).
+#[cfg(any(feature = "sqlx-0_9", feature = "tables"))]
+pub(super) fn refuse_reused_key<T>() -> Result<T> {
+    super::refuse("key_reused", "a call with other data had this key: give each call its own")
+}
+
+/// Returns the same number for the same call in every version, in whichever order its client writes the fields.
+#[cfg(any(feature = "sqlx-0_9", feature = "tables"))]
+pub(super) fn digest_of(name: &str, data: &str) -> i64 {
+    let mut data: serde_json::Value = serde_json::from_str(data).unwrap_or_else(|_| data.into());
+    data.sort_all_objects();
+    let digest = ring::digest::digest(&ring::digest::SHA256, format!("{name} {data}").as_bytes());
+    i64::from_be_bytes(*digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+#[cfg(all(test, feature = "tables"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_never_changes_and_ignores_the_order_of_fields() {
+        assert_eq!(digest_of("add", r#"{"b": 2, "a": 1}"#), 6_928_656_194_524_193_339);
+    }
 }

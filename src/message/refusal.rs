@@ -188,10 +188,16 @@ pub(crate) mod code {
     pub(crate) const MAP_FULL: &str = "map_full";
     /// No channel has this path.
     pub(crate) const NOT_FOUND: &str = "not_found";
+    /// The majority of the tables was lost while a transaction was being committed.
+    #[cfg(feature = "tables")]
+    pub(crate) const OUTCOME_UNKNOWN: &str = "outcome_unknown";
     /// A rate limit would admit a call only after its timeout.
     pub(crate) const RATE_LIMITED: &str = "rate_limited";
     /// A final refusal that no other code fits.
     pub(crate) const REFUSED: &str = "refused";
+    /// A transaction has written to a table that has no room.
+    #[cfg(feature = "tables")]
+    pub(crate) const TABLE_FULL: &str = "table_full";
     /// A call, an answer, an event or a state exceeds its limit.
     pub(crate) const TOO_LARGE: &str = "too_large";
     /// The client must leave a channel before it subscribes to another.

@@ -395,6 +395,8 @@ impl Builder {
         let is_one_machine = self.mesh.backplane.as_ref().is_some_and(|broker| broker.is_local());
         let license_file = self.mesh.licensing.file.take();
         let member_settings = MemberSettings::of(&self.mesh);
+        #[cfg(feature = "tables")]
+        let tables = super::tables::TableSettings::of(self.storage.path.clone(), &self.mesh);
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         start_sweeper(&hub, &span);
         if let Some(mut store) = store {
@@ -438,6 +440,8 @@ impl Builder {
             limits: Mutex::default(),
         };
         let node = Node { inner: Arc::new(inner) };
+        #[cfg(feature = "tables")]
+        node.prepare_tables(&tables, &span);
         node.set_limits(self.limits)?;
         start_services(&node, license_file, &span);
         begin_unless_failed(&node).await?;

@@ -270,6 +270,8 @@ fn limits(limits: &proto::CoreLimits, node_limits: &Limits) -> LimitsReport {
         map_bytes: limits.maps.bytes,
         total_map_keys: limits.maps.total_keys,
         total_map_bytes: limits.maps.total_bytes,
+        table_bytes: node_limits.table_bytes,
+        total_table_bytes: node_limits.total_table_bytes,
     }
 }
 

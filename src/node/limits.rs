@@ -194,6 +194,8 @@ pub struct Limits {
     /// session are not affected, and a few more sessions may begin at the very same moment. Every node keeps every
     /// session in memory: `docs/scaling.md` says how much to plan for. Defaults to 1,000,000.
     pub sessions: usize,
+    /// How many bytes one table may have. An entry counts its key, its value as JSON, and 128 bytes. Defaults to 256 MiB.
+    pub table_bytes: usize,
     /// How many bytes a topic may have, at least one. Beyond that, it drops its oldest messages. Each
     /// message takes some 600 bytes in addition to its own. Defaults to 16 MiB.
     pub topic_bytes: usize,
@@ -205,6 +207,8 @@ pub struct Limits {
     /// are in use does the node refuse to publish to a new topic, or to let a session join one. A topic is
     /// removed when it has neither sessions nor messages. Defaults to 100,000.
     pub topics: usize,
+    /// How many bytes all tables may have together. Defaults to 512 MiB.
+    pub total_table_bytes: usize,
     /// How many bytes all maps may have together. Defaults to 64 MiB.
     pub total_map_bytes: usize,
     /// How many keys all maps may have together. Defaults to 100,000.
@@ -300,6 +304,8 @@ impl Default for Limits {
             topic_bytes: core.log.bytes.get(),
             topic_messages: core.log.messages.get(),
             topics: core.topics,
+            table_bytes: proto::TABLE_BYTES,
+            total_table_bytes: proto::TOTAL_TABLE_BYTES,
             total_map_bytes: core.maps.total_bytes,
             total_map_keys: core.maps.total_keys,
             unread_for: core.log.unread_for,

@@ -68,13 +68,17 @@ impl Node {
         reports.collect()
     }
 
-    /// Makes all nodes forget a [missing member](Self::missing_members) that will not return. Returns false, and changes
-    /// nothing, if `id` names none.
+    /// Makes all nodes forget a [missing member](Self::missing_members) that will not return, or takes the vote from an absent
+    /// voter of the tables, which may have drained. Returns false, and changes nothing, if `id` names neither.
     ///
     /// It no longer counts for a majority, and no node waits for its store. So if it is only cut off, both sides of the
     /// partition may then work. If the member does return, it joins again.
     pub fn dismiss_member(&self, id: NodeId) -> bool {
-        self.inner.hub.with(|core, now| core.try_dismiss_member(id, now))
+        #[cfg(feature = "tables")]
+        let was_voter = self.tables().try_dismiss(id);
+        #[cfg(not(feature = "tables"))]
+        let was_voter = false;
+        self.inner.hub.with(|core, now| core.try_dismiss_member(id, now)) || was_voter
     }
 
     /// Starts the task that keeps the records of members true, and reports this node's impediments to others.

@@ -146,6 +146,8 @@ impl Node {
         server.connect_policy().parking.resize(limits.parked_polls);
         server.connect_policy().bodies.resize(limits.posted_bytes);
         server.connect_policy().partial.resize(limits.partial_bytes);
+        #[cfg(feature = "tables")]
+        self.tables().set_limits(limits.of_tables());
         *current_limits = limits;
         Ok(())
     }
@@ -236,6 +238,8 @@ fn patched(before: Limits, patch: &LimitsPatch) -> Limits {
         map_keys: patch.map_keys.unwrap_or(before.map_keys),
         map_bytes: patch.map_bytes.unwrap_or(before.map_bytes),
         total_map_keys: patch.total_map_keys.unwrap_or(before.total_map_keys),
+        table_bytes: patch.table_bytes.unwrap_or(before.table_bytes),
+        total_table_bytes: patch.total_table_bytes.unwrap_or(before.total_table_bytes),
         total_map_bytes: patch.total_map_bytes.unwrap_or(before.total_map_bytes),
         ..before
     }

@@ -167,7 +167,12 @@ pub enum StartError {
         /// The address.
         addr: SocketAddr,
     },
-    /// A channel has a map, and the node has neither a [store](crate::Builder::store) nor
+    /// A channel uses tables, the node looks for peers beyond its machine, and no setting says how many nodes a new cluster
+    /// must have. See [`min_nodes`](crate::Builder::min_nodes).
+    #[cfg(feature = "tables")]
+    #[error("{}", crate::group::NO_COUNT)]
+    NoMinNodes,
+    /// A channel has a map or a table, and the node has neither a [store](crate::Builder::store) nor
     /// [`memory_only`](crate::Builder::memory_only).
     #[error("{NO_STORE}")]
     NoStore,

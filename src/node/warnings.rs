@@ -53,6 +53,7 @@ pub(super) fn kinds() -> impl Iterator<Item = &'static str> {
         .chain([MAPS, OVERLOAD, STORE])
         .chain(Reachability::KINDS)
         .chain(members::WARNINGS)
+        .chain(crate::hub::TABLE_WARNINGS)
         .chain(crate::cluster::LICENSE_WARNINGS)
         .chain(warnings)
 }
@@ -129,7 +130,12 @@ fn conditions(hub: &Hub, settings: MemberSettings) -> impl Iterator<Item = (&'st
     let of_maps =
         of_maps.map(|usage| (MAPS, format!("writes are refused at the limit, and {usage}")));
     let of_members = members::warnings(hub, settings, now);
-    near.chain(of_maps).chain(of_peers).chain(of_members).chain(of_load).chain(of_backlog)
+    near.chain(of_maps)
+        .chain(of_peers)
+        .chain(of_members)
+        .chain(of_load)
+        .chain(of_backlog)
+        .chain(hub.table_warnings())
 }
 
 /// Returns the text of the warning about overload, if there is any.

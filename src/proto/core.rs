@@ -51,6 +51,8 @@ mod schedules;
 mod session_end;
 mod subscribing;
 mod sweep;
+#[cfg(feature = "tables")]
+mod table_relay;
 mod takeover;
 #[cfg(test)]
 mod tests;
@@ -623,6 +625,7 @@ impl Core {
             RecordKey::Awake
             | RecordKey::Recheck(_)
             | RecordKey::Resumed(_)
+            | RecordKey::TableMark
             | RecordKey::Unknown(_) => {}
         }
     }

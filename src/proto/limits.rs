@@ -11,6 +11,14 @@ use super::{
 };
 use crate::message::Message;
 
+/// How many bytes one table may have by default.
+#[cfg(feature = "node")]
+pub(crate) const TABLE_BYTES: usize = 256 << 20;
+
+/// How many bytes all tables may have together by default.
+#[cfg(feature = "node")]
+pub(crate) const TOTAL_TABLE_BYTES: usize = 512 << 20;
+
 /// The memory allowance of an incoming snapshot for each allowed session, in bytes. It is enough for a
 /// session in a dozen topics. It is an estimate, because clients push, and nodes come and go.
 pub(super) const SNAPSHOT_BYTES_PER_SESSION: usize = 4 << 10;

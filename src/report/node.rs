@@ -157,6 +157,10 @@ pub struct LimitsReport {
     pub total_map_keys: usize,
     /// Maximum size of all maps together, in bytes.
     pub total_map_bytes: usize,
+    /// Maximum size of a table, in bytes.
+    pub table_bytes: usize,
+    /// Maximum size of all tables together, in bytes.
+    pub total_table_bytes: usize,
 }
 
 /// A node's journal, and how far the node has replicated other journals.
@@ -275,6 +279,12 @@ pub(crate) struct LimitsPatch {
     /// Maximum size of all maps together, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) total_map_bytes: Option<usize>,
+    /// Maximum size of a table, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) table_bytes: Option<usize>,
+    /// Maximum size of all tables together, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) total_table_bytes: Option<usize>,
 }
 
 /// A [bridge](crate::Builder::bridge), as one node or the whole cluster sees it.

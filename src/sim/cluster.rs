@@ -47,6 +47,8 @@ pub struct Cluster {
     pub(super) settings: NodeSettings,
     /// The store of each node, if they have stores.
     stores: Vec<Arc<Store>>,
+    #[cfg(feature = "tables")]
+    pub(super) machines: Vec<super::tables::Machine>,
     began: Instant,
     pub(super) tasks: Tasks,
     runtime: Runtime,
@@ -67,7 +69,16 @@ impl Cluster {
         let network = Arc::new(Network::new(seed, nodes, tasks.clone()));
         let stores = (0..nodes).filter(|_| settings.has_stores).map(|_| Arc::default()).collect();
         let began = runtime.block_on(async { clock::now() });
-        let cluster = Self { network, settings, stores, began, tasks, runtime };
+        let cluster = Self {
+            network,
+            settings,
+            stores,
+            #[cfg(feature = "tables")]
+            machines: (0..nodes).map(|_| Default::default()).collect(),
+            began,
+            tasks,
+            runtime,
+        };
         (0..nodes).for_each(|node| cluster.restart(node));
         let maintaining = Arc::clone(&cluster.network).maintain();
         cluster.run(async {
@@ -198,6 +209,8 @@ impl Cluster {
     pub fn crash(&self, node: usize) {
         if let Some(sim_node) = self.network.put(node, None) {
             sim_node.crash();
+            #[cfg(feature = "tables")]
+            self.machines[node].disk.cut_power(sim_node.id().to_bits());
         }
     }
 
@@ -214,6 +227,8 @@ impl Cluster {
             SimulatedNode::start(id, addr, &self.settings, self.stores.get(node).cloned(), today);
         #[cfg(feature = "socketio")]
         super::socketio::connect_to_network(&sim_node, &self.network);
+        #[cfg(feature = "tables")]
+        self.machines[node].equip(&sim_node, &self.network, today);
         self.network.put(node, Some(sim_node));
     }
 
@@ -246,6 +261,13 @@ impl Cluster {
         let _guard = self.runtime.enter();
         let of = |sim_node: Arc<SimulatedNode>| sim_node.hub.with(|core, _| core.accounting());
         self.network.sim_nodes().into_iter().map(of).sum()
+    }
+}
+
+#[cfg(feature = "tables")]
+impl Cluster {
+    pub(super) fn enter(&self) -> runtime::EnterGuard<'_> {
+        self.runtime.enter()
     }
 }
 

@@ -497,3 +497,52 @@ async fn deliver(
         hub.with(|core, now| core.handle_frame(from, frame, now));
     }
 }
+
+/// One direction of a link, for a stream of tables.
+#[cfg(feature = "tables")]
+pub(super) struct Path {
+    network: Arc<Network>,
+    direction: (usize, usize),
+    generation: u64,
+    sender: Arc<SimulatedNode>,
+}
+
+#[cfg(feature = "tables")]
+impl Network {
+    /// Returns the path from one node to another, if they have a link.
+    pub(super) fn path(self: &Arc<Self>, from: NodeId, to: NodeId) -> Option<Path> {
+        let sender = self.find(from)?;
+        let state = self.state.lock();
+        state.links.iter().find_map(|(&(a, b), link)| {
+            let direction = match link.linked_nodes? {
+                nodes if nodes == (from, to) => (a, b),
+                nodes if nodes == (to, from) => (b, a),
+                _ => return None,
+            };
+            let (network, sender) = (Arc::clone(self), Arc::clone(&sender));
+            Some(Path { network, direction, generation: link.generation, sender })
+        })
+    }
+
+    pub(super) fn spawn(&self, span: Span, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(span, task);
+    }
+}
+
+#[cfg(feature = "tables")]
+impl Path {
+    /// Waits until so many bytes have arrived. A node that has crashed sends nothing more, not even the end of a stream.
+    pub(super) async fn travel(&self, bytes: usize) {
+        let Self { network, direction, sender, .. } = self;
+        if sender.is_crashed() {
+            return std::future::pending().await;
+        }
+        tokio::time::sleep(network.latency()).await;
+        network.throttle(*direction, bytes).await;
+        network.until(|| !network.state.lock().cuts.contains(direction)).await;
+    }
+
+    pub(super) async fn until_lost(&self) {
+        self.network.until(|| self.network.generation(self.direction) != self.generation).await;
+    }
+}

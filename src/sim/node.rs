@@ -131,6 +131,8 @@ pub(super) struct SimulatedNode {
     /// The nodes that this node takes to be alive.
     roster: watch::Sender<Roster>,
     process: Process,
+    #[cfg(feature = "tables")]
+    pub(super) span: Span,
 }
 
 /// Whether the code of a node runs.
@@ -213,7 +215,7 @@ impl SimulatedNode {
             Endpoint::start(io, Arc::clone(&hub), routes.clone(), tasks.clone(), span.clone())
         });
         let (upkeep, running) = (upkeep(&hub, roster.subscribe(), store), process.clone());
-        tasks.spawn(span, async move { _ = running.run(upkeep).await });
+        tasks.spawn(span.clone(), async move { _ = running.run(upkeep).await });
         Self {
             hub,
             routes,
@@ -224,6 +226,8 @@ impl SimulatedNode {
             announcement,
             roster,
             process,
+            #[cfg(feature = "tables")]
+            span,
         }
     }
 
@@ -307,6 +311,17 @@ impl SimulatedNode {
 
     pub(super) fn is_frozen(&self) -> bool {
         self.process.frozen.lock().is_some()
+    }
+
+    #[cfg(feature = "tables")]
+    pub(super) fn roster(&self) -> watch::Receiver<Roster> {
+        self.roster.subscribe()
+    }
+
+    #[cfg(feature = "tables")]
+    pub(super) fn is_running(&self) -> crate::group::IsRunning {
+        let process = self.process.clone();
+        Arc::new(move |cx| process.poll_running(cx))
     }
 }
 

@@ -26,7 +26,7 @@ const LAYERS: &[&[&str]] = &[
     &["proto"],
     &["license", "report", "store"],
     &["hub"],
-    &["cluster", "server"],
+    &["cluster", "group", "server"],
     &["api", "client"],
     &["calls", "live", "socketio"],
     &["bridge", "sim"],

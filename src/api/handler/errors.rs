@@ -100,6 +100,9 @@ pub(crate) enum ErrorOrigin {
     Principal,
     #[cfg(feature = "sqlx-0_9")]
     Database(super::SqlFault),
+    /// A limit of tables, or their lack of a majority. It is not the outcome of a call.
+    #[cfg(feature = "tables")]
+    Table,
     Other,
 }
 
@@ -152,6 +155,10 @@ impl<E: Into<Box<dyn StdError + Send + Sync>>> From<E> for HandlerError {
         if let Some(refused) =
             error.downcast_ref().and_then(crate::api::topic::map::MapError::for_client)
         {
+            return refused;
+        }
+        #[cfg(feature = "tables")]
+        if let Some(refused) = crate::api::table_errors::for_client(&*error) {
             return refused;
         }
         if let Some(invalid) = error.downcast_ref::<JsonError>() {

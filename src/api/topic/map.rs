@@ -300,6 +300,9 @@ impl<T> TopicMap<T> {
             return Err(MapError::InvalidKey { bytes: key.len() });
         }
         self.check_writable()?;
+        if hub.gate().channels.has_table(self.topic.name()) {
+            return Err(MapError::HasTable);
+        }
         if DryRun::is_running() {
             return Ok(Receipt::of_dry_run(Arc::clone(hub)));
         }
@@ -380,6 +383,11 @@ pub enum MapError {
         /// Which limit is reached, and what to do.
         reason: String,
     },
+    /// The topic's channel has a table. Trying again does not help.
+    #[error(
+        "the pages of this topic follow its table, and would never see its map: write in a transaction"
+    )]
+    HasTable,
     /// The key is empty or too long. Trying again does not help. A client gets the code `invalid_data`.
     #[error("invalid key of a map: it has {bytes} bytes, and 1 to 256 are allowed")]
     InvalidKey {
@@ -446,6 +454,7 @@ impl MapError {
                     FailedCall::new(CloseCode::Policy, "the map is full", &self.to_string());
                 Some(Close::from(failed.or_code(code::MAP_FULL)).into())
             }
+            Self::HasTable => None,
             Self::InvalidKey { .. } => {
                 Some(Refusal::own(code::INVALID_DATA, self.to_string()).into())
             }

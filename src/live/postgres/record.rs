@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;
 use sqlx::{Row as _, postgres::PgRow};
@@ -21,8 +20,7 @@ use crate::{
     live::{
         HandlerError, Result,
         answer::Outcome,
-        refuse,
-        transactions::{CallAnswer, TransactionalCall},
+        transactions::{CallAnswer, TransactionalCall, digest_of, refuse_reused_key},
     },
     message::{Message, Refusal},
     proto::{CallError, Close},
@@ -138,10 +136,7 @@ impl CallRecord {
 
     fn read(&self, row: &PgRow) -> Result<CallAnswer> {
         if row.try_get::<i64, _>("digest")? != self.digest {
-            return refuse(
-                "key_reused",
-                "a call with other data had this key: give each call its own",
-            );
+            return refuse_reused_key();
         }
         let Some(refusal) = row.try_get("refusal")? else { return read_answer(row) };
         let StoredRefusal { error, message, data } = serde_json::from_str(refusal)?;
@@ -168,23 +163,5 @@ async fn expression_for(json: Option<&str>, lease: &mut Lease) -> sqlx::Result<S
         None => Ok("NULL".to_owned()),
         Some(json) if json.parse::<i64>().is_ok() => Ok(quote(json)),
         Some(json) => lease.stash(json).await.map(|_| STASHED.to_owned()),
-    }
-}
-
-/// Returns the same number for the same call in every version, in whichever order its client writes the fields.
-fn digest_of(name: &str, data: &str) -> i64 {
-    let mut data: Value = serde_json::from_str(data).unwrap_or_else(|_| data.into());
-    data.sort_all_objects();
-    let digest = digest(&SHA256, format!("{name} {data}").as_bytes());
-    i64::from_be_bytes(*digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_digest_never_changes_and_ignores_the_order_of_fields() {
-        assert_eq!(digest_of("add", r#"{"b": 2, "a": 1}"#), 6_928_656_194_524_193_339);
     }
 }

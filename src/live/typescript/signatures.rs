@@ -49,6 +49,8 @@ impl<T> TypedArgument for Path<T> {}
 impl TypedArgument for Principal {}
 impl<T> TypedArgument for State<T> {}
 impl TypedArgument for Topic {}
+#[cfg(feature = "tables")]
+impl TypedArgument for crate::live::tables::Tx {}
 #[cfg(feature = "sqlx-0_9")]
 impl TypedArgument for crate::live::postgres::Tx {}
 

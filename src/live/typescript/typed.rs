@@ -81,13 +81,13 @@ impl<S: Clone + Send + Sync + 'static> Typed<S> {
 
     /// Declares an event of this channel, or a change of its state.
     pub fn emits<T: JsonSchema>(mut self, event: Event<T>) -> Self {
-        self.table().events.insert(event.name(), Type::of::<T>());
+        self.types().events.insert(event.name(), Type::of::<T>());
         self
     }
 
     /// Declares the type of the state that the channel's [load](Channel::load) returns. Defaults to `unknown`.
     pub fn state<T: JsonSchema>(mut self) -> Self {
-        self.table().state = Some(Type::of::<T>());
+        self.types().state = Some(Type::of::<T>());
         self
     }
 
@@ -96,13 +96,30 @@ impl<S: Clone + Send + Sync + 'static> Typed<S> {
         Self(self.0.map()).state::<T>()
     }
 
+    /// Does the same as [`Channel::table`], for a table whose values have the type `T`.
+    #[cfg(feature = "tables")]
+    pub fn table<T: JsonSchema>(self) -> Self {
+        Self(self.0.table()).state::<T>()
+    }
+
+    /// Does the same as [`Channel::transact`], and records the types of the data and the answer.
+    #[cfg(feature = "tables")]
+    pub fn transact<A, F, T>(self, name: &'static str, transaction: F) -> Self
+    where
+        A: Arguments<S, crate::live::functions::TransactionHandler> + TypedArguments,
+        F: crate::live::functions::Transaction<A, Output = Result<T>>,
+        T: Send + Serialize + TypedAnswer + 'static,
+    {
+        Self(self.0.transact(name, transaction)).record::<A, T>(name)
+    }
+
     fn record<A: TypedArguments, T: TypedAnswer>(mut self, name: &'static str) -> Self {
         let types = HandlerTypes { data: A::data(), answer: T::answer(), is_change: T::IS_CHANGE };
-        self.table().handlers.insert(name, types);
+        self.types().handlers.insert(name, types);
         self
     }
 
-    fn table(&mut self) -> &mut Table {
+    fn types(&mut self) -> &mut Table {
         self.0.types.as_mut().expect("`Channel::typed` has made the table")
     }
 }

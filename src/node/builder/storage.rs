@@ -24,7 +24,7 @@ impl Storage {
 }
 
 impl Builder {
-    /// Sets the directory in which this node stores its messages, sessions and maps. The node then says "ok" only once its
+    /// Sets the directory in which this node stores its messages, sessions, maps and tables. The node then says "ok" only once its
     /// disk and a peer's have the work, so a power cut of all nodes loses none of it. It creates the directory if it is missing. That
     /// belongs to one cluster, and only one node at a time can use it. Defaults to none.
     ///
@@ -42,7 +42,7 @@ impl Builder {
         self
     }
 
-    /// Lets the application use maps without a [store](Self::store). They are empty once all nodes have stopped. If the
+    /// Lets the application use maps and tables without a [store](Self::store). They are empty once all nodes have stopped. If the
     /// node has a store all the same, this has no effect.
     #[doc(alias = "in_memory")]
     pub fn memory_only(mut self) -> Self {
@@ -70,8 +70,14 @@ impl Builder {
         if self.core.durability == Durability::Disk && self.storage.path.is_none() {
             warn!("`Durability::Disk` needs a store: set `Builder::store` or EXOSPHERE_STORE");
         }
-        if self.gate.channels.iter().any(|kind| kind.has_map) && !self.storage.keeps_maps() {
+        let channels = &self.gate.channels;
+        let needs_store = channels.use_tables() || channels.iter().any(|kind| kind.has_map);
+        if needs_store && !self.storage.keeps_maps() {
             return Err(StartError::NoStore);
+        }
+        #[cfg(feature = "tables")]
+        if channels.use_tables() && self.mesh.founders().is_none() {
+            return Err(StartError::NoMinNodes);
         }
         Ok(())
     }

@@ -32,6 +32,8 @@ pub enum Impediment {
     NoDatabase,
     /// Its store has failed or is damaged.
     NoStore,
+    /// Its tables have yet to catch up or to get their vote, or their disk has failed.
+    NoTables,
     /// It has fewer peers than [`Durability::Strict`](crate::Durability::Strict) demands.
     NoCopies,
     /// Its peers remember too many nodes, and ignore its operations.
@@ -155,7 +157,7 @@ struct Row {
 
 impl Impediment {
     /// All impediments. Of several that block an act, the first is the reason.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Leaving,
         Self::Stopping,
         Self::Closing,
@@ -168,6 +170,7 @@ impl Impediment {
         Self::Behind,
         Self::NoDatabase,
         Self::NoStore,
+        Self::NoTables,
         Self::NoCopies,
         Self::Ignored,
         Self::Returning,
@@ -217,6 +220,7 @@ impl Impediment {
                 yields: &[TakeJob, KeepJob, Adopt, Own],
             },
             Self::NoStore => Row { blocks: WITHOUT_STORE, yields: &[Own] },
+            Self::NoTables => blocks(&[Ready]),
             Self::NoCopies => blocks(&[Ready, Post, Acknowledge]),
             Self::Ignored => Row { blocks: &[Ready, Post], yields: &[TakeJob, Fire, Adopt] },
             Self::Returning => blocks(&[Ready, Trust, Read, TakeJob, RunJob, Fire, Adopt]),
@@ -248,6 +252,7 @@ impl Impediment {
             Self::WrongClock => Some("clock"),
             Self::Stopping
             | Self::Closing
+            | Self::NoTables
             | Self::NoCopies
             | Self::Waking
             | Self::Unheard
@@ -278,6 +283,7 @@ impl fmt::Display for Impediment {
                 "other nodes reach the database, and this one cannot, or only slowly"
             }
             Self::NoStore => "this node cannot write to its store",
+            Self::NoTables => "this node is catching up with the tables, or cannot store them",
             Self::NoCopies => "this node has too few peers for its durability",
             Self::Ignored => "the other nodes ignore this one: see their warning `origins`",
             Self::Returning | Self::Waking => {

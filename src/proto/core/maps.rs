@@ -13,7 +13,7 @@ use crate::{
         maps::{Repair, Write},
         wire::{
             MAX_MESSAGE_BYTES,
-            maps::{EntryName, WriteNumber},
+            maps::{Checksum, EntryName, WriteNumber},
         },
     },
 };
@@ -98,10 +98,15 @@ impl Core {
     /// Sends a map's checksum to its [followers](Self::map_followers). It reaches them after the events of all writes
     /// that it covers, and before any other. So a client whose entries have another checksum must load them again.
     pub fn send_map_checksum(&mut self, topic: &TopicName, now: Instant) {
+        self.send_checksum(topic, self.replica.maps().size_of(topic).checksum, now);
+    }
+
+    /// Does the same as [`send_map_checksum`](Self::send_map_checksum) with a given checksum, such as that of a table.
+    pub(crate) fn send_checksum(&mut self, topic: &TopicName, checksum: Checksum, now: Instant) {
         if self.restoring.is_some() {
             return;
         }
-        let notice = format!(r#"{{"version":{}}}"#, self.replica.maps().size_of(topic).checksum.0);
+        let notice = format!(r#"{{"version":{}}}"#, checksum.0);
         for followers in self.map_followers(topic).chunks(Recipients::MAX_NAMED) {
             let to = Recipients::only(followers.iter().copied());
             self.publish_notice(topic, to, notice.as_str().into(), now);

@@ -429,6 +429,7 @@ fn decision_of(key: &RecordKey, by: NodeId) -> Option<Change> {
         RecordKey::Awake
         | RecordKey::Member(_)
         | RecordKey::Reader(_)
+        | RecordKey::TableMark
         | RecordKey::Timer(_)
         | RecordKey::Unknown(_) => None,
     }

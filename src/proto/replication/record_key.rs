@@ -25,6 +25,8 @@ pub enum RecordKey {
     Recheck(Recheck),
     /// A topic's clients must connect again. The record has no value.
     Resumed(TopicName),
+    /// Up to where the journals have the events of tables.
+    TableMark,
     /// A scheduled message.
     Timer(TimerKey),
     /// A record of a later version, with its name. It is kept and passed on.
@@ -40,6 +42,7 @@ impl RecordKey {
             Self::Reader(_) => RecordKind::Reader,
             Self::Recheck(_) => RecordKind::Recheck,
             Self::Resumed(_) => RecordKind::Resumed,
+            Self::TableMark => RecordKind::TableMark,
             Self::Timer(_) => RecordKind::Timer,
             Self::Unknown(_) => RecordKind::Unknown,
         }
@@ -55,6 +58,7 @@ pub(in crate::proto) enum RecordKind {
     Reader,
     Recheck,
     Resumed,
+    TableMark,
     Timer,
     Unknown,
 }
@@ -63,7 +67,7 @@ impl RecordKind {
     /// Returns how two versions of such a record merge, and when a node forgets it.
     pub(in crate::proto) fn rules(self) -> Rules {
         match self {
-            Self::Awake | Self::Member | Self::Timer | Self::Unknown => {
+            Self::Awake | Self::Member | Self::TableMark | Self::Timer | Self::Unknown => {
                 Rules { merge: Merge::HigherRank, forget: Forget::AfterRemoval }
             }
             Self::Reader => {

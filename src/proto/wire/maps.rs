@@ -97,6 +97,13 @@ impl EntryName {
         _ = write!(event, r#","order":"{order}"}}]"#);
         event
     }
+
+    /// Adds to such an event that further writes of its transaction follow.
+    #[cfg(feature = "tables")]
+    pub(in crate::proto) fn with_more(mut event: String) -> String {
+        event.insert_str(event.len() - "}]".len(), r#","more":true"#);
+        event
+    }
 }
 
 /// The version number of a map's record: the microseconds of its [`Time`], and then six bits for its kind.

@@ -8,6 +8,7 @@
 //! | [`RecordKey::Reader`] | `subscription <topic>\n<name>`, or `subscription \n<pattern>\n<name>` |
 //! | [`RecordKey::Recheck`] | `recheck <operation>\n<user>` |
 //! | [`RecordKey::Resumed`] | `resumed <topic>` |
+//! | [`RecordKey::TableMark`] | `tables` |
 //! | [`RecordKey::Timer`] | `schedule <topic>\n<name>` |
 //!
 //! Only the last field of a name can contain a line feed. [Maps](super::maps) and [markers](super::Marker) travel as
@@ -38,6 +39,7 @@ impl RecordKey {
             "resumed" => TopicName::parse_any(fields).map(Self::Resumed),
             "schedule" => TimerKey::parse(fields).map(Self::Timer),
             "subscription" => ReaderKey::parse(fields).map(Self::Reader),
+            "tables" => Some(Self::TableMark),
             _ => None,
         }
     }
@@ -55,6 +57,7 @@ impl fmt::Display for RecordKey {
             Self::Reader(reader) => write!(f, "subscription {reader}"),
             Self::Recheck(Recheck { id, user }) => write!(f, "recheck {id}\n{}", user.as_str()),
             Self::Resumed(topic) => write!(f, "resumed {topic}"),
+            Self::TableMark => f.write_str("tables"),
             Self::Timer(timer) => write!(f, "schedule {timer}"),
             Self::Unknown(name) => f.write_str(name),
         }
@@ -119,8 +122,9 @@ mod tests {
     use super::*;
     use crate::proto::{dice::Dice, replication::record_key::RecordKind};
 
-    const NAMES: [(&str, RecordKind); 10] = [
+    const NAMES: [(&str, RecordKind); 11] = [
         ("awake", RecordKind::Awake),
+        ("tables", RecordKind::TableMark),
         ("dismissal 4003\nremoved\n/a\nana\nb", RecordKind::Dismissal),
         ("dismissal 4999\n\n\nana", RecordKind::Dismissal),
         ("member 00000000000000ab", RecordKind::Member),
