@@ -33,6 +33,12 @@ async fn the_page_of_plant_stops_a_machine_and_keeps_its_alarm_through_a_kill_of
 
 #[tokio::test]
 #[ignore = "full tier: other software"]
+async fn two_pages_of_tills_order_the_last_portion_and_only_one_gets_it() {
+    drive("tills", "tills").await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: other software"]
 async fn the_page_of_the_readme_outlives_its_node_and_misses_nothing() {
     drive("readme", "rooms").await;
 }

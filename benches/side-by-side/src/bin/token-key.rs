@@ -3,7 +3,7 @@
 //! | field | content | for |
 //! |---|---|---|
 //! | `private` | PKCS #8 in base64url | `--signing-key` of the load generator |
-//! | `point` | the public key, as an uncompressed point in base64url | the example `signed_rooms` |
+//! | `point` | the public key, as an uncompressed point in base64url | `benches/signed_rooms.rs` |
 //! | `pem` | the public key in PEM | Centrifugo |
 
 use base64::{
