@@ -24,9 +24,6 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new group waits for the nodes that are slow to enter it, before it takes transactions.
 const OPENS_WITHIN: Duration = Duration::from_secs(5);
 
-/// How often an idle leader logs the time. A longer step then means that the node was off, or that its clock has jumped.
-const TICK_EVERY: Duration = Duration::from_hours(1);
-
 /// A shorter log is not worth a snapshot.
 const MIN_LOG_BYTES: usize = 4 << 20;
 
@@ -81,7 +78,7 @@ async fn take_step(
         return change(member, ChangeMembers::RemoveNodes(gone)).await;
     }
     if may_open(member, members, began) {
-        log(member, Action::Open).await?;
+        log(member, Action::Open(member.group.id)).await?;
     }
     Ok(())
 }
@@ -154,8 +151,6 @@ fn needs_tick(member: &Member) -> bool {
     let (reading, relayed) = (member.reading(), member.relayed.safe());
     member.copy.read(|machine| {
         let can_trim = machine.effects_after(0).next().is_some_and(|(mark, _)| *mark <= relayed);
-        can_trim
-            || machine.has_due(reading)
-            || reading.time.since(machine.rows().now()) >= TICK_EVERY
+        can_trim || machine.has_due(reading) || machine.is_time_stale(reading)
     })
 }

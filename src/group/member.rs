@@ -254,15 +254,21 @@ impl Member {
         })
     }
 
-    /// Returns the cluster's time.
-    pub(super) fn reading(&self) -> Reading {
+    /// Returns the time for a transaction.
+    pub(super) fn now(&self) -> Millis {
+        let reading = self.reading();
+        self.copy.read(|machine| machine.calendar(reading))
+    }
+
+    /// Returns what the clocks of a majority have reached, if so many are known.
+    pub(super) fn reading(&self) -> Option<Reading> {
         let Shared { around, peers, .. } = &*self.contacts.shared;
         let voters = self.voters();
         let votes = |it: &Standing| it.group == self.group && voters.contains(&it.voter);
         let mut clocks = peers.clocks(|status| status.standing.as_ref().is_some_and(votes));
         clocks.extend(voters.contains(&self.voter).then(&around.calendar));
-        let time = majority_clock(clocks, voters.len()).unwrap_or(Millis(0));
-        Reading { time, is_alone: voters.len() == 1 }
+        let time = majority_clock(clocks, voters.len())?;
+        Some(Reading { time, is_alone: voters.len() == 1 })
     }
 
     pub(super) fn standing(&self) -> Standing {

@@ -106,7 +106,7 @@ pub(super) async fn log(member: &Member, action: Action) -> io::Result<(u64, Bat
 
 async fn log_at(
     member: &Member,
-    reading: Reading,
+    reading: Option<Reading>,
     action: Action,
 ) -> io::Result<(u64, BatchOutcome)> {
     let command = Arc::new(Command { reading, relayed: member.relayed.safe(), action });

@@ -159,10 +159,13 @@ impl Steward {
         let step = next_step(&survey, lineage);
         self.learn_ended(survey.ended());
         match step {
-            Step::Found => return self.found(0, Machine::default()).await,
+            Step::Found => return self.found(0, None, Machine::default()).await,
             Step::Join { group, sets_aside } => return self.join(group, sets_aside).await,
             Step::Leave { inherited_commits } => return self.leave(inherited_commits).await,
-            Step::Judge { winner, loser } => self.log(Action::Verdict { winner, loser }),
+            Step::Judge { winner, loser } => {
+                let was_open = own.standing.as_ref().is_some_and(|own| own.is_open);
+                self.log(Action::Verdict { winner, loser, was_open });
+            }
             Step::Stay => {}
         }
         let has_surveyed = self.has_surveyed();
@@ -243,9 +246,14 @@ impl Steward {
     }
 
     /// Begins a group whose only voter is this node. Its first entry is a snapshot, which each learner therefore gets.
-    async fn found(&mut self, generation: u64, mut machine: Machine) -> io::Result<()> {
+    async fn found(
+        &mut self,
+        generation: u64,
+        predecessor: Option<GroupId>,
+        mut machine: Machine,
+    ) -> io::Result<()> {
         let (id, inherited_commits) = (GroupId(self.shared.scope.roll()), machine.facts().commits);
-        let enrollment = self.enroll(Group { id, generation, inherited_commits });
+        let enrollment = self.enroll(Group { id, generation, inherited_commits, predecessor });
         machine.found(&enrollment.group);
         let base = log_id_of(LogPlace { term: 1, leader: enrollment.voter, index: 1 });
         let members = Membership::new_with_defaults(vec![BTreeSet::from([enrollment.voter])], []);
@@ -294,6 +302,7 @@ impl Steward {
         };
         let mut machine = Machine::default();
         let ended_before = self.ended.clone();
+        let predecessor = self.member.as_ref().map(|member| member.group.id);
         if let Some(member) = self.member.take() {
             self.ended.insert(member.group.id);
             machine = member.stop_and_apply_all().await.machine;
@@ -301,7 +310,7 @@ impl Steward {
         if plan.may_lose_writes {
             relay::raise_gaps(self.tables.hub(), machine.rows(), self.shared.scope.roll());
         }
-        self.found(plan.generation, machine)
+        self.found(plan.generation, predecessor, machine)
             .await
             .inspect_err(|_| self.ended = ended_before)
             .map(Ok)

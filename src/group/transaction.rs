@@ -66,7 +66,7 @@ impl<'a> Transaction<'a> {
         let (base, revision) = member.draft.with(begin).await;
         let reservation =
             reserves.then(|| scopeguard::guard((), |()| member.draft.release(|_| ())));
-        let now = base.now().max(member.reading().time);
+        let now = member.now();
         let (sketch, value) =
             work(Sketch::new(base, member.scope.roll(), self.tables.limits()), now);
         let (run, rows) = sketch.finish();
@@ -106,9 +106,7 @@ impl<'a> Transaction<'a> {
             let member = self.until_usable().await?;
             let current = member.scope.until_stopped(member.reads.until_current());
             if let Ok(Some(())) = timeout_at(self.deadline.into(), current).await {
-                let rows = member.copy.rows();
-                let now = rows.now().max(member.reading().time);
-                return Ok((rows, now));
+                return Ok((member.copy.rows(), member.now()));
             }
         }
     }

@@ -92,14 +92,14 @@ impl Cluster {
 
     /// Lets a node give up its lead and its vote, as before a shutdown.
     #[doc(hidden)]
-    pub fn leave_tables(&self, node: usize) {
-        self.run(self.tables_of(node).leave());
+    pub async fn leave_tables(&self, node: usize) {
+        self.tables_of(node).leave().await;
     }
 
     /// Recovers the tables on a node.
     #[doc(hidden)]
-    pub fn recover_tables(&self, node: usize) -> Result<RecoveryReport, RecoverError> {
-        self.run(self.tables_of(node).recover()).map_err(RecoverError::of)
+    pub async fn recover_tables(&self, node: usize) -> Result<RecoveryReport, RecoverError> {
+        self.tables_of(node).recover().await.map_err(RecoverError::of)
     }
 
     fn tables_of(&self, node: usize) -> Arc<Tables> {

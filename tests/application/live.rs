@@ -34,6 +34,8 @@ mod second_runs;
 mod sign_in;
 #[cfg(feature = "sim")]
 mod slow_guards;
+#[cfg(all(feature = "sim", feature = "tables"))]
+mod tables;
 mod tokens;
 #[cfg(feature = "sim")]
 mod waiting;

@@ -21,6 +21,9 @@ const MAX_ANSWER_BYTES: usize = 32 << 20;
 /// How many entries one command expires at most. The leader logs further commands for the rest.
 const EXPIRED_AT_ONCE: usize = 1_024;
 
+/// How often an idle leader logs the time. A longer step then means that the node was off, or that its clock has jumped.
+const TICK_EVERY: Duration = Duration::from_hours(1);
+
 /// Of how many proposers the last batch is remembered. The one that has been silent for longest goes first.
 const MAX_PROPOSERS: usize = 1_024;
 
@@ -85,7 +88,7 @@ impl Machine {
         {
             self.outbox_bytes -= effects.iter().map(Effect::bytes).sum::<usize>();
         }
-        self.facts.time.handle_reading(command.reading);
+        self.facts.time = self.time_after(command.reading);
         self.rows.now = self.facts.time.now();
         let mut effects = Effects::collected();
         self.expire(&mut effects);
@@ -93,11 +96,11 @@ impl Machine {
         match &command.action {
             Action::Batch(batch) => outcome = self.commit(batch, &mut effects),
             Action::Forgotten(voter) => _ = self.facts.starts.remove(voter),
-            Action::Open => self.facts.is_open = true,
+            Action::Open(group) => self.facts.is_open |= !self.facts.losers.contains(group),
             Action::Started(voter, start) => _ = self.facts.starts.insert(*voter, start.clone()),
             Action::Tick => {}
-            Action::Verdict { winner, loser } => {
-                if !self.facts.losers.contains(winner) {
+            Action::Verdict { winner, loser, was_open } => {
+                if *was_open == self.facts.is_open && !self.facts.losers.contains(winner) {
                     self.facts.losers.insert(*loser);
                 }
             }
@@ -166,10 +169,29 @@ impl Machine {
     }
 
     /// Returns whether a command with this reading would expire an entry or fire a timer.
-    pub(crate) fn has_due(&self, reading: Reading) -> bool {
-        let mut time = self.facts.time;
-        time.handle_reading(reading);
+    pub(crate) fn has_due(&self, reading: Option<Reading>) -> bool {
+        let time = self.time_after(reading);
         self.rows.due(time.spared_until(), time.now()).next().is_some()
+    }
+
+    /// Returns whether the log's time must be set, although nothing is due.
+    pub(crate) fn is_time_stale(&self, reading: Option<Reading>) -> bool {
+        let (before, after) = (self.facts.time, self.time_after(reading));
+        after.now().since(before.now()) >= TICK_EVERY || after.calendar() < before.calendar()
+    }
+
+    /// Returns what the clocks show, if a command with this reading were the next.
+    pub(crate) fn calendar(&self, reading: Option<Reading>) -> Millis {
+        self.time_after(reading).calendar()
+    }
+
+    /// A group that is not open has only its founder's clock, which may be the wrong one.
+    fn time_after(&self, reading: Option<Reading>) -> ClusterTime {
+        let mut time = self.facts.time;
+        if let Some(reading) = reading.filter(|_| self.facts.is_open) {
+            time.handle_reading(reading);
+        }
+        time
     }
 
     /// Returns the length of a jump of the clock, if entries stay because it is in doubt.
@@ -256,7 +278,8 @@ impl Machine {
 /// An entry of the log.
 #[derive(Debug, Deserialize, Serialize)]
 pub(crate) struct Command {
-    pub(crate) reading: Reading,
+    /// `None` if the leader knows too few clocks.
+    pub(crate) reading: Option<Reading>,
     /// The effects up to this mark are published, and safe.
     pub(crate) relayed: u64,
     pub(crate) action: Action,
@@ -284,13 +307,15 @@ pub(crate) enum Action {
     Batch(Batch),
     /// A member has left the group.
     Forgotten(VoterId),
-    Open,
+    /// Opens this group, unless it has logged its own defeat.
+    Open(GroupId),
     Started(VoterId, LoggedStart),
     Tick,
-    /// Decides between two groups, unless an earlier verdict has.
+    /// Decides between two groups, unless an earlier verdict has, or this group has opened since its leader judged.
     Verdict {
         winner: GroupId,
         loser: GroupId,
+        was_open: bool,
     },
 }
 

@@ -78,6 +78,8 @@ pub struct Group {
     pub generation: u64,
     /// How many commits its recovery has taken over.
     pub inherited_commits: u64,
+    /// The group from which its recovery has taken them.
+    pub predecessor: Option<GroupId>,
 }
 
 /// The name of a [`Group`].

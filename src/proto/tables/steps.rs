@@ -87,13 +87,14 @@ pub fn next_step(survey: &Survey<'_>, lineage: &Lineage) -> Step {
     };
     let successor = best.filter(|best| best.group.generation > own.group.generation);
     if successor.is_some() || survey.ended().contains(&own.group.id) {
-        let is_next = |next: &&Standing| next.group.generation == own.group.generation + 1;
-        let inherited = successor.filter(is_next).map(|next| next.group.inherited_commits);
+        let heir = successor.filter(|next| next.group.predecessor == Some(own.group.id));
+        // A member that has just joined holds none of them yet.
+        let inherited = heir.map(|heir| heir.group.inherited_commits.min(heir.commits));
         return Step::Leave { inherited_commits: inherited.unwrap_or(0) };
     }
-    if let Some(witness) = witness_of_copy(survey, own, lineage) {
-        let sets_aside = own.commits > witness.commits || own.commits > own.commits_at_start;
-        return Step::Join { group: own.group, sets_aside };
+    if witness_of_copy(survey, own, lineage).is_some() {
+        // A copy may have had other commits than its original, however many each has.
+        return Step::Join { group: own.group, sets_aside: own.commits > 0 };
     }
     judge(survey, own).unwrap_or(Step::Stay)
 }
@@ -137,7 +138,8 @@ fn judge(survey: &Survey<'_>, own: &Standing) -> Option<Step> {
     }
     let weight = |it: &Standing| (it.commits, it.is_open);
     let rival = rivals().max_by_key(|rival| weight(rival))?;
-    let (winner, loser) = if weight(rival) > weight(own) { (rival, own) } else { (own, rival) };
+    // The judge loses a tie, because the rival may have opened since its status.
+    let (winner, loser) = if weight(rival) >= weight(own) { (rival, own) } else { (own, rival) };
     Some(Step::Judge { winner: winner.group.id, loser: loser.group.id })
 }
 
@@ -154,7 +156,8 @@ pub struct Recovery {
     pub may_lose_writes: bool,
 }
 
-/// Plans a recovery. Returns `None` if a majority of any group answers, or no group has ever been known.
+/// Plans a recovery. Returns `None` if a majority of the group that judges answers, or no group has ever been known.
+/// Without that majority no verdict can come, even if a rival works.
 pub fn plan_recovery(survey: &Survey<'_>) -> Option<Recovery> {
     let absent = |of: &Standing| -> BTreeSet<VoterId> {
         let members = survey.standings().filter(|(_, other)| other.group == of.group);
@@ -166,14 +169,18 @@ pub fn plan_recovery(survey: &Survey<'_>) -> Option<Recovery> {
         let recovery = Recovery { source, generation: 1, lost, may_lose_writes: true };
         return (!survey.ended().is_empty()).then_some(recovery);
     };
-    let members = survey.standings().filter(|(_, standing)| standing.group == best.group);
-    let (source, longest) = members.max_by_key(|(_, standing)| standing.last_entry)?;
-    let lost = absent(longest);
-    let majority = majority_of(longest.voters.len());
-    let has_leader = survey.standings().any(|(_, standing)| standing.leads);
-    if has_leader || longest.voters.len() - lost.len() >= majority {
+    let members = |group| survey.standings().filter(move |(_, member)| member.group == group);
+    let longest_of = |group| members(group).max_by_key(|(_, member)| member.last_entry);
+    let groups = survey.standings().map(|(_, standing)| standing.group);
+    let judging = groups.min_by_key(|group| (Reverse(group.generation), group.id))?;
+    let (_, judge) = longest_of(judging)?;
+    let has_leader = members(judging).any(|(_, member)| member.leads);
+    if has_leader || judge.voters.len() - absent(judge).len() >= majority_of(judge.voters.len()) {
         return None;
     }
+    let (source, longest) = longest_of(best.group)?;
+    let lost = absent(longest);
+    let majority = majority_of(longest.voters.len());
     let may_lose_writes = lost.len() >= majority || longest.voters.is_empty();
     Some(Recovery { source, generation: best.group.generation + 1, lost, may_lose_writes })
 }

@@ -9,6 +9,12 @@ use super::majority_of;
 /// A lone voter doubts a clock that has jumped ahead by more than this, and does so for as long.
 const DAY: Duration = Duration::from_hours(24);
 
+/// Clocks that go back by more than this were set back.
+const MAX_JITTER: Duration = Duration::from_secs(5);
+
+/// A leader logs the time each hour. After a longer step, the nodes were off, or their clocks were set ahead.
+const MAX_STEP: Duration = Duration::from_hours(2);
+
 /// A time of the calendar, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub(crate) struct Millis(pub(crate) u64);
@@ -38,25 +44,40 @@ pub(crate) struct Reading {
     pub(crate) is_alone: bool,
 }
 
-/// The time of the log. It goes back only to undo a jump that it has doubted.
+/// The time by which entries expire. It follows the clocks, but goes back only to undo a jump that it has doubted.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(super) struct ClusterTime {
     now: Millis,
+    /// By how many milliseconds `now` is ahead of clocks that were set back. Otherwise no timer would fire until they
+    /// had caught up.
+    lead: u64,
     /// The times before and after a doubted jump.
     jump: Option<(Millis, Millis)>,
 }
 
 impl ClusterTime {
     pub(super) fn handle_reading(&mut self, Reading { time, is_alone }: Reading) {
+        let step = time.since(self.calendar());
+        if step > MAX_STEP {
+            self.lead -= self.lead.min(step.as_millis() as u64);
+        }
+        let shifted = Millis(time.0.saturating_add(self.lead));
         match self.jump {
-            Some((before, after)) if time < after => *self = Self { now: before, jump: None },
-            Some((_, after)) if time >= after.after(DAY) => self.jump = None,
+            Some((before, after)) if shifted < after => (self.now, self.jump) = (before, None),
+            Some((_, after)) if shifted >= after.after(DAY) => self.jump = None,
             _ => {}
         }
-        if is_alone && self.now != Millis(0) && time > self.now.after(DAY) {
-            self.jump = Some((self.now, time));
+        if self.now.since(shifted) > MAX_JITTER {
+            self.lead = self.now.0 - time.0;
+        } else if is_alone && self.now != Millis(0) && shifted > self.now.after(DAY) {
+            self.jump = Some((self.now, shifted));
         }
-        self.now = self.now.max(time);
+        self.now = self.now.max(shifted);
+    }
+
+    /// Returns what the clocks showed at the latest reading.
+    pub(super) fn calendar(&self) -> Millis {
+        Millis(self.now.0.saturating_sub(self.lead))
     }
 
     pub(super) fn now(&self) -> Millis {
@@ -107,5 +128,17 @@ mod tests {
         let corrected = after_readings(true, &[TODAY, far, TODAY.after(DAY / 2)]);
         assert_eq!((corrected.now(), corrected.doubted_jump()), (TODAY.after(DAY / 2), None));
         assert_eq!(after_readings(true, &[TODAY, Millis(7)]).now(), TODAY);
+    }
+
+    #[test]
+    fn time_goes_on_with_clocks_that_were_set_back_and_does_not_leap_when_they_are_corrected() {
+        let (hour, long_ago) = (DAY / 24, Millis(1_000));
+        let mut readings = vec![TODAY, long_ago, long_ago.after(hour)];
+        let behind = after_readings(false, &readings);
+        assert_eq!((behind.now(), behind.calendar()), (TODAY.after(hour), long_ago.after(hour)));
+
+        readings.push(TODAY.after(2 * hour));
+        let corrected = after_readings(false, &readings);
+        assert_eq!([corrected.now(), corrected.calendar()], [TODAY.after(2 * hour); 2]);
     }
 }

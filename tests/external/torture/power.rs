@@ -21,16 +21,24 @@ pub(crate) fn build_slow_disk(dir: &Path) -> Result<PathBuf, Box<dyn Error>> {
     Ok(library)
 }
 
-/// Cuts each journal of a store back to what was synced. Its node must be dead.
+/// Cuts each journal of a store, and the log of its tables, back to what was synced. Its node must be dead.
 pub(crate) fn discard_unsynced(store: &Path) -> io::Result<()> {
     for entry in fs::read_dir(store)? {
         let journal = entry?.path();
         if journal.extension().is_some_and(|extension| extension == "journal") {
-            // The node may have died before its first sync.
-            let note = fs::read(journal.with_extension("journal.synced")).unwrap_or_default();
-            let synced = note.try_into().map_or(0, u64::from_ne_bytes);
-            File::options().write(true).open(journal)?.set_len(synced)?;
+            cut(&journal, &journal.with_extension("journal.synced"))?;
         }
     }
+    #[cfg(unix)]
+    if let Ok(facts) = fs::metadata(store.join("tables/log")) {
+        let inode = std::os::unix::fs::MetadataExt::ino(&facts);
+        cut(&store.join("tables/log"), &store.join(format!("tables/.{inode}.synced")))?;
+    }
     Ok(())
+}
+
+fn cut(file: &Path, note: &Path) -> io::Result<()> {
+    // The node may have died before its first sync.
+    let synced = fs::read(note).unwrap_or_default().try_into().map_or(0, u64::from_ne_bytes);
+    File::options().write(true).open(file)?.set_len(synced)
 }

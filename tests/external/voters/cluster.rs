@@ -214,7 +214,7 @@ impl Cluster {
     fn look(&mut self, at: usize, step: Step, ended: BTreeSet<GroupId>) {
         self.machines[at].directory.ended = ended;
         match step {
-            Step::Found => self.found(at, 0, Bits::default(), GroupId::default()),
+            Step::Found => self.found(at, 0, Bits::default(), None),
             Step::Join { group, sets_aside } => {
                 self.drop_member(at, sets_aside);
                 self.enroll(at, group);
@@ -289,16 +289,15 @@ impl Cluster {
         } else {
             self.history.has_recovery_hidden_a_loss |= missing != 0;
         }
-        self.found(at, plan.generation, writes, predecessor.unwrap_or_default());
+        self.found(at, plan.generation, writes, predecessor);
     }
 
-    fn found(&mut self, at: usize, generation: u64, writes: Bits, predecessor: GroupId) {
+    fn found(&mut self, at: usize, generation: u64, writes: Bits, predecessor: Option<GroupId>) {
         let name = self.draw_name(at);
-        let name = if self.has_falling_ids { 99 - name } else { name };
-        // The last two digits name the predecessor.
-        let id = GroupId(name * 100 + predecessor.0 / 100);
+        let id = GroupId(if self.has_falling_ids { 99 - name } else { name });
         self.history.founded.insert(id);
-        let member = self.enroll(at, Group { id, generation, inherited_commits: writes.len() });
+        let member =
+            self.enroll(at, Group { id, generation, inherited_commits: writes.len(), predecessor });
         member.log = Log { index: 1, voters: [member.voter].into(), writes, ..Log::default() };
         self.process(at).commits_at_start = writes.len();
     }
@@ -353,11 +352,6 @@ impl Cluster {
     fn process(&mut self, at: usize) -> &mut Process {
         self.machines[at].process.as_mut().expect("the machine runs")
     }
-}
-
-/// Returns whether the recovery that founded `group` took its tables from `predecessor`.
-pub(crate) fn is_recovered_from(group: GroupId, predecessor: GroupId) -> bool {
-    group.0 % 100 == predecessor.0 / 100
 }
 
 impl Machine {

@@ -1,11 +1,10 @@
 //! Founding, verdicts, copies and recovery. Each test of the rules is followed by those that weaken a rule or a precondition.
 
-use exosphere::proto::tables::{GroupId, Recovery, Step, Survey};
+use exosphere::proto::tables::{GroupId, Recovery, Step, Survey, next_step, plan_recovery};
 
 use crate::{
     assert_fails, assert_holds,
     cluster::{Budget, Guards},
-    corrections::{next_step, plan_recovery},
     depth,
     scenario::{
         A_GROUP_SURVIVES, Beginning, NO_COPY_VOTES, NODES_UNITE, NODES_UNITE_OR_RECOVER,

@@ -5,7 +5,6 @@
 
 mod choice;
 mod cluster;
-mod corrections;
 mod groups;
 mod scenario;
 mod view;

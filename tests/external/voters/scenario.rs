@@ -1,11 +1,12 @@
 //! [`Scenario`]: a model of a [`Cluster`], with its beginning, its faults, and the properties that must hold.
 
-use exosphere::proto::tables::{Lineage, Recovery, Standing, Step, Survey, VoterId};
+use exosphere::proto::tables::{
+    Lineage, Recovery, Standing, Step, Survey, VoterId, next_step, plan_recovery,
+};
 use stateright::{Model, Property};
 
 use crate::{
     cluster::{Action, Budget, Cluster, Entry, Guards, MAX_NAMES, Machine},
-    corrections::{next_step, plan_recovery},
     view::View,
 };
 

@@ -19,7 +19,9 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        Self { machine: Machine::default(), dice: Dice::new(seed), now: Millis(1), batches: 0 }
+        let mut machine = Machine::default();
+        machine.facts.is_open = true;
+        Self { machine, dice: Dice::new(seed), now: Millis(1), batches: 0 }
     }
 
     fn run(&mut self, work: impl FnOnce(&mut Sketch)) -> Run {
@@ -34,8 +36,11 @@ impl World {
     }
 
     fn apply(&mut self, action: Action) -> Vec<bool> {
-        let command =
-            Command { reading: Reading { time: self.now, is_alone: true }, relayed: 0, action };
+        let command = Command {
+            reading: Some(Reading { time: self.now, is_alone: true }),
+            relayed: 0,
+            action,
+        };
         self.machine.apply(&command, &mut Vec::new()).committed
     }
 
