@@ -8,6 +8,8 @@ mod nodes;
 mod publish;
 pub(super) mod removals;
 mod sessions;
+#[cfg(feature = "tables")]
+mod tables;
 mod topics;
 
 use std::{fmt::Display, num::NonZeroUsize, str::FromStr};
@@ -39,7 +41,7 @@ struct Description;
 
 /// Returns all routes of the API below `base`, including the one for its OpenAPI description.
 pub(super) fn routes(base: &str) -> Router<SharedState> {
-    let (routes, mut api) = OpenApiRouter::with_openapi(Description::openapi())
+    let routes = OpenApiRouter::with_openapi(Description::openapi())
         .merge(calls::routes())
         .merge(cluster::routes())
         .merge(explain::routes())
@@ -48,8 +50,10 @@ pub(super) fn routes(base: &str) -> Router<SharedState> {
         .merge(publish::routes())
         .merge(removals::routes())
         .merge(sessions::routes())
-        .merge(topics::routes())
-        .split_for_parts();
+        .merge(topics::routes());
+    #[cfg(feature = "tables")]
+    let routes = routes.merge(tables::routes());
+    let (routes, mut api) = routes.split_for_parts();
     describe(&mut api, base);
     routes.route("/api/v1/openapi.json", get(async move || Json(api)))
 }

@@ -59,6 +59,9 @@ const OPERATE_ROLE_PATHS: &[&str] = &[
     "/api/admin/resources/{uuid}/resume",
 ];
 
+/// Paths that only `Role::Admin` may read.
+const ADMIN_READ_PATHS: &[&str] = &["/api/v1/tables/recovery"];
+
 /// Passes a request on if it clears the access checks, or refuses it. Adds security headers to either response.
 pub(super) async fn admit(
     State(state): State<SharedState>,
@@ -146,6 +149,7 @@ fn check(state: &SharedState, request: &mut Request) -> Result<(), Problem> {
     };
     let operator = Operator { name: token.name.clone(), role, state: state.clone() };
     let needed = match is_mutating {
+        false if ADMIN_READ_PATHS.contains(&&*route_path) => Role::Admin,
         false => Role::Read,
         true if OPERATE_ROLE_PATHS.contains(&&*route_path) => Role::Operate,
         true => Role::Admin,

@@ -1,7 +1,7 @@
 //! The timeout of requests, the queue of each token, and what happens to a request whose client
 //! disconnects.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     RequestExt,
@@ -10,7 +10,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use http::{StatusCode, header};
+use http::{Method, StatusCode, header};
 use tokio::{sync::oneshot, time::timeout};
 use tracing::Span;
 
@@ -29,11 +29,21 @@ use crate::{
 /// Timeout of a request. It is longer than the timeout for answers of peers.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Paths whose POSTs take as long as their work does. Their routes read the body, and limit a client's silence.
+const LENGTHY_PATHS: &[&str] = &["/api/v1/backup", "/api/v1/restore", "/api/v1/tables/recovery"];
+
+/// A lengthy request's place in the queue of its token. A route keeps it while its answer is still being written.
+#[derive(Clone)]
+pub(super) struct QueuePlace {
+    _permits: Arc<Option<Permits>>,
+}
+
 /// Lets a request wait in the queue of its token, if it has one, and then answers it within the timeout.
-/// Event streams neither wait nor time out, and the route for backends has its own limits.
+/// Event streams neither wait nor time out, and the route for backends has its own limits. Lengthy requests wait,
+/// but do not time out.
 pub(super) async fn limit(
     State((tasks, warnings)): State<(Tasks, Warnings)>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     if streams::is_stream(request.uri().path()) || request.uri().path() == publisher::PATH {
@@ -51,6 +61,11 @@ pub(super) async fn limit(
             let problem = refuse(StatusCode::TOO_MANY_REQUESTS, why);
             return ([(header::RETRY_AFTER, "1")], problem).into_response();
         }
+    }
+    if request.method() == Method::POST && LENGTHY_PATHS.contains(&request.uri().path()) {
+        let place = QueuePlace { _permits: Arc::new(permits) };
+        request.extensions_mut().insert(place.clone());
+        return answer_in_task(&tasks, place, request, next).await;
     }
     let late = || refuse(StatusCode::GATEWAY_TIMEOUT, "the request timed out");
     let answered = timeout(TIMEOUT, answer(&tasks, permits, request, next)).await;
@@ -72,7 +87,16 @@ async fn answer(tasks: &Tasks, permits: Option<Permits>, request: Request, next:
         Ok(body) => Body::from(body),
         Err(refusal) => return refusal.into_response(),
     };
-    let request = Request::from_parts(parts, body);
+    answer_in_task(tasks, permits, Request::from_parts(parts, body), next).await
+}
+
+/// Answers a request in a task of its own, which keeps `permits` until it ends.
+async fn answer_in_task(
+    tasks: &Tasks,
+    permits: impl Send + 'static,
+    request: Request,
+    next: Next,
+) -> Response {
     let (sender, response) = oneshot::channel();
     tasks.spawn(Span::current(), async move {
         let _ = sender.send(next.run(request).await);
@@ -84,8 +108,6 @@ async fn answer(tasks: &Tasks, permits: Option<Permits>, request: Request, next:
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use axum::{Router, middleware, routing::post};
     use futures_util::FutureExt;
     use tokio::sync::Notify;

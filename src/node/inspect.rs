@@ -120,6 +120,8 @@ impl Node {
             name: self.inner.mesh.cluster().to_owned(),
             at_ms: now_ms(),
             license: in_force(licensing.as_ref()),
+            #[cfg(feature = "tables")]
+            tables: self.tables_report(),
             ..ClusterReport::default()
         };
         self.inner.hub.with(|core, _| {

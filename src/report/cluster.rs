@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccountingReport, LicenseReport, LicensingReport};
+use super::{AccountingReport, LicenseReport, LicensingReport, TablesReport};
 
 /// A report on a whole cluster, from what one node knows and the others answer.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -34,6 +34,8 @@ pub struct ClusterReport {
     pub license: Option<LicenseReport>,
     /// The licence with its state, and the use of its seats. None if the number of nodes is not limited.
     pub licensing: Option<LicensingReport>,
+    /// The tables, as the node that answers sees them. None while it has none.
+    pub tables: Option<TablesReport>,
     /// The current warnings of the nodes that answered.
     pub warnings: Vec<WarningReport>,
     /// When the report was made.
@@ -159,9 +161,8 @@ pub struct LinkReport {
 #[serde(default)]
 #[non_exhaustive]
 pub struct WarningReport {
-    /// The kind of the warning, which stays the same between versions: `origins`, `sessions`,
-    /// `snapshot_refused`, `snapshot_not_taken`, `store`, `topics` or `unconfirmed_operations`. Later
-    /// versions may add kinds.
+    /// The kind of the warning, which stays the same between versions: for example `no_majority`, `sessions` or
+    /// `store`. `docs/observability.md` lists the kinds, and later versions may add some.
     pub kind: String,
     /// The id of the node that reports this.
     pub node: String,

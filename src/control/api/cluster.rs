@@ -110,7 +110,9 @@ async fn drain(
 }
 
 /// Dismisses a missing member that will not return, so that no node warns of it or waits for its store.
-#[utoipa::path(post, path = "/api/v1/nodes/{id}/dismiss", tag = "cluster", params(("id" = String, Path, description = "The missing member")),
+///
+/// Also takes the vote from an absent voter of the tables, which may have drained.
+#[utoipa::path(post, path = "/api/v1/nodes/{id}/dismiss", tag = "cluster", params(("id" = String, Path, description = "The missing member or absent voter")),
     responses((status = 204)))]
 async fn dismiss(operator: Operator, Path(id): Path<String>) -> Result<StatusCode, Problem> {
     let node = operator.node();
@@ -119,7 +121,7 @@ async fn dismiss(operator: Operator, Path(id): Path<String>) -> Result<StatusCod
             return Err(Problem::conflict("this node is running: drain it instead"));
         }
         let is_dismissed = id.parse().is_ok_and(|id| node.dismiss_member(id));
-        if is_dismissed { Ok(()) } else { Err(Problem::missing("missing member")) }
+        if is_dismissed { Ok(()) } else { Err(Problem::missing("missing member or absent voter")) }
     };
     operator.run("dismiss", &id, act).await
 }
