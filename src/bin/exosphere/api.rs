@@ -1,12 +1,21 @@
 //! A client for a node's HTTP API.
 
-use std::{borrow::Cow, env, error::Error, fs, path::Path, time::Duration};
+use std::{
+    borrow::Cow,
+    env,
+    error::Error,
+    fs::{self, File},
+    io::Read,
+    path::Path,
+    time::Duration,
+};
 
 use serde_json::Value;
 use ureq::{
-    Agent,
+    Agent, RequestBuilder,
     http::{StatusCode, Uri},
     tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem},
+    typestate::WithBody,
 };
 
 use crate::{
@@ -18,6 +27,9 @@ use crate::{
 
 /// The response timeout. It is longer than the time that a node waits for its peers.
 const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a node may be silent during a request that has no total timeout.
+const MAX_SILENCE: Duration = Duration::from_mins(2);
 
 /// A node's HTTP API.
 pub(crate) struct Api {
@@ -106,6 +118,41 @@ impl Api {
     pub(crate) fn post(&self, path: &str, body: &Value) -> Result<Value, Box<dyn Error>> {
         let request = self.agent.post(format!("{}/api/v1/{path}", self.base));
         self.read(request.header("Authorization", format!("Bearer {}", self.token)).send_json(body))
+    }
+
+    /// Sends a `POST` request that may take long.
+    pub(crate) fn post_and_wait(&self, path: &str) -> Result<Value, Box<dyn Error>> {
+        self.read(self.lengthy_post(path).send_empty())
+    }
+
+    /// Sends a `POST` request, and returns the body of its answer, which may have any size.
+    pub(crate) fn download(&self, path: &str) -> Result<impl Read + use<>, Box<dyn Error>> {
+        match self.lengthy_post(path).send_empty() {
+            Ok(answer) if answer.status().is_success() => Ok(answer.into_body().into_reader()),
+            failed => Err(self.read(failed).expect_err("only a success has a value")),
+        }
+    }
+
+    /// Sends a `POST` request with a file of any size.
+    pub(crate) fn upload(&self, path: &str, file: File) -> Result<Value, Box<dyn Error>> {
+        // A node that refuses the token reads no body, and a failed write would hide its answer.
+        let request = self.lengthy_post(path).header("Expect", "100-continue");
+        self.read(request.content_type("text/plain").send(file))
+    }
+
+    /// Begins a `POST` request that only silence ends.
+    fn lengthy_post(&self, path: &str) -> RequestBuilder<WithBody> {
+        let request = self.agent.post(format!("{}/api/v1/{path}", self.base));
+        request
+            .header("Authorization", format!("Bearer {}", self.token))
+            .config()
+            .timeout_global(None)
+            .timeout_resolve(Some(TIMEOUT))
+            .timeout_connect(Some(TIMEOUT))
+            .timeout_await_100(Some(TIMEOUT))
+            .timeout_per_read(Some(MAX_SILENCE))
+            .timeout_per_write(Some(MAX_SILENCE))
+            .build()
     }
 
     /// Returns the JSON body of a response. Each error says how to fix the problem.

@@ -1,4 +1,4 @@
-//! Dismisses a missing member.
+//! Dismisses a missing member, or an absent voter of the tables.
 
 use std::error::Error;
 
@@ -12,15 +12,16 @@ use crate::{
 /// How many characters of an id the log and the console show.
 const SHORT_ID: usize = 8;
 
-/// Dismisses the one missing member that `name` stands for, and returns its report.
+/// Dismisses the one missing member or absent voter that `name` stands for, and returns its report.
 pub(crate) fn dismiss(api: &Api, name: &str) -> Result<Value, Box<dyn Error>> {
     let cluster = api.get("cluster", &[])?;
+    let absent = absent_members(&cluster);
     let is_named = |member: &&Value| {
         member["address"] == name || name.len() >= SHORT_ID && text(&member["id"]).starts_with(name)
     };
-    let named: Vec<_> = items(&cluster["missing"]).filter(is_named).collect();
+    let named: Vec<_> = absent.iter().filter(is_named).collect();
     let [member] = named[..] else {
-        let all = Vec::from_iter(items(&cluster["missing"]).map(describe)).join(", ");
+        let all = Vec::from_iter(absent.iter().map(describe)).join(", ");
         let all = if all.is_empty() { "none" } else { &all };
         return Err(format!("{name:?} does not name one missing member; missing are: {all}").into());
     };
@@ -30,6 +31,18 @@ pub(crate) fn dismiss(api: &Api, name: &str) -> Result<Value, Box<dyn Error>> {
 
 pub(crate) fn dismissed(member: &Value) -> String {
     format!("dismissed {}\n", describe(member))
+}
+
+/// Returns the missing members, and then the other absent voters. A voter that has drained is not missing.
+fn absent_members(cluster: &Value) -> Vec<Value> {
+    let mut absent = Vec::from_iter(items(&cluster["missing"]).cloned());
+    for member in items(&cluster["tables"]["members"]) {
+        let is_listed = absent.iter().any(|listed| listed["id"] == member["node"]);
+        if member["is_voter"] == true && member["lag"].is_null() && !is_listed {
+            absent.push(json!({ "id": member["node"], "address": member["address"] }));
+        }
+    }
+    absent
 }
 
 fn describe(member: &Value) -> String {

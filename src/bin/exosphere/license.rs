@@ -47,17 +47,11 @@ pub(crate) fn install(api: &Api, file: &Path, is_sure: bool) -> Result<Value, Bo
     for loss in &losses {
         eprintln!("warning: with this licence, {loss}");
     }
-    if !losses.is_empty() && !is_sure && io::stdin().is_terminal() && !is_confirmed()? {
+    let must_ask = !losses.is_empty() && !is_sure && io::stdin().is_terminal();
+    if must_ask && !crate::is_confirmed("install it anyway?")? {
         return Err("nothing was installed".into());
     }
     api.put("license", &token)
-}
-
-fn is_confirmed() -> io::Result<bool> {
-    eprint!("install it anyway? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    Ok(["y", "yes"].contains(&&*answer.trim().to_lowercase()))
 }
 
 /// Formats the answer to a removal.

@@ -20,9 +20,13 @@ mod crypto;
 mod day;
 mod dismiss;
 mod drain;
+#[allow(dead_code, reason = "the program writes backups only")]
+#[path = "../../base/system/files.rs"]
+mod files;
 mod license;
 mod proxy;
 mod show;
+mod tables;
 #[allow(dead_code, reason = "the program reads certificates only")]
 #[path = "../../base/text_encoding.rs"]
 mod text_encoding;
@@ -159,10 +163,31 @@ enum Command {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         per_second: Option<u32>,
     },
-    /// Dismisses a missing member that has stopped for good. If it is only cut off, both sides may then work.
+    /// Dismisses a missing member, or an absent voter of the tables, that has stopped for good. If it is only cut off, both sides may then work.
     Dismiss {
         /// The member's id, its first eight characters, or its address.
         member: String,
+    },
+    /// Shows the leader of the tables, each member's vote and lag, and their sizes.
+    Tables,
+    /// Lets the tables go on after a majority of their voters is gone for good. First shows what that means.
+    Recover {
+        /// Does not ask before it recovers.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Writes all tables and maps into a file, while the cluster runs.
+    Backup {
+        /// The file. An earlier one is replaced only once the backup is complete.
+        file: PathBuf,
+    },
+    /// Replaces all tables and maps by those of a backup, while the cluster runs.
+    Restore {
+        /// The file of the backup.
+        file: PathBuf,
+        /// Does not ask before it restores.
+        #[arg(long)]
+        yes: bool,
     },
     /// Shows the licence with its state, and the use of its seats.
     License {
@@ -269,6 +294,10 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
             let to = (!to.is_empty()).then_some(to);
             (api.post(&path, &json!({ "message": message, "to": to }))?, show::published)
         }
+        Command::Tables => (api.get("tables", &[])?, tables::report),
+        Command::Recover { yes } => (tables::recover(&api, *yes)?, tables::recovered),
+        Command::Backup { file } => (tables::backup(&api, file)?, tables::saved),
+        Command::Restore { file, yes } => (tables::restore(&api, file, *yes)?, tables::restored),
         Command::License { action: None } => return print(&license::describe(&api, *json)?),
         Command::License { action: Some(LicenseAction::Install { file, yes }) } => {
             (license::install(&api, file, *yes)?, license::installed)
@@ -283,6 +312,14 @@ fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
 /// Returns the options that have a value, as a query.
 fn given<'a>(options: &[(&'a str, &'a Option<String>)]) -> Vec<(&'a str, &'a str)> {
     options.iter().filter_map(|&(name, option)| Some((name, option.as_deref()?))).collect()
+}
+
+/// Asks a question on standard error, and returns whether standard input says yes.
+fn is_confirmed(question: &str) -> io::Result<bool> {
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(["y", "yes"].contains(&&*answer.trim().to_lowercase()))
 }
 
 fn print(output: &str) -> Result<(), Box<dyn Error>> {

@@ -268,10 +268,10 @@ fn duration(millis: u64) -> String {
 }
 
 /// A table with a heading.
-struct Table(comfy_table::Table);
+pub(crate) struct Table(comfy_table::Table);
 
 impl Table {
-    fn new(heading: &[&str]) -> Self {
+    pub(crate) fn new(heading: &[&str]) -> Self {
         let mut table = comfy_table::Table::new();
         table.load_style(NOTHING).set_header(heading);
         for column in table.column_iter_mut() {
@@ -281,7 +281,7 @@ impl Table {
     }
 
     /// Adds a row. Control characters are replaced.
-    fn row(&mut self, cells: impl IntoIterator<Item = String>) {
+    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
         self.0.add_row(cells.into_iter().map(|cell| plain(&cell)));
     }
 }
