@@ -70,7 +70,8 @@ static FILES: LazyLock<Box<[File]>> = LazyLock::new(|| {
         "live.js" "motes.js" "parts.js" "picture.js" "search.js" "warnings.js"
         "views/audit.js" "views/bridges.js" "views/calls.js" "views/configuration.js" "views/licence.js"
         "views/maps.js" "views/messages.js" "views/nodes.js" "views/overview.js" "views/refusals.js" "views/relay.js"
-        "views/sessions.js" "views/statistics.js" "views/streams.js" "views/topics.js" "views/users.js"
+        "views/sessions.js" "views/statistics.js" "views/streams.js" "views/tables.js" "views/topics.js"
+        "views/users.js"
     })
 });
 

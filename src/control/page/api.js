@@ -2,6 +2,7 @@
 
 const KEY = "exosphere.control.token";
 const TIMEOUT_MS = 5_000;
+const LENGTHY_TIMEOUT_MS = 120_000;
 
 /** A failed request: the node's problem details (RFC 9457), or no response at all. */
 export class Problem extends Error {
@@ -65,14 +66,16 @@ export function query(facts) {
 
 export const get = (where, signal) => ask("GET", where, undefined, signal);
 export const post = (where, body = {}) => ask("POST", where, body);
+/** Posts a request that may take long. @param {string} where */
+export const postAndWait = (where) => ask("POST", where, undefined, undefined, LENGTHY_TIMEOUT_MS);
 export const put = (where, body = {}) => ask("PUT", where, body);
 export const patch = (where, body) => ask("PATCH", where, body);
 export const remove = (where) => ask("DELETE", where);
 
-async function ask(method, where, body, signal) {
+async function ask(method, where, body, signal, timeoutMs = TIMEOUT_MS) {
   const ending = new AbortController();
   const end = () => ending.abort();
-  const timeout = setTimeout(end, TIMEOUT_MS);
+  const timeout = setTimeout(end, timeoutMs);
   if (signal?.aborted) end();
   signal?.addEventListener("abort", end);
   const headers = { Authorization: `Bearer ${token}`, Accept: "application/json" };

@@ -18,6 +18,7 @@ import { search } from "./search.js";
 import { session, sessions } from "./views/sessions.js";
 import { statistics } from "./views/statistics.js";
 import { stream, streams } from "./views/streams.js";
+import { tables } from "./views/tables.js";
 import { topic, topics } from "./views/topics.js";
 import { user, users } from "./views/users.js";
 
@@ -29,6 +30,7 @@ const PAGES = [
   { key: "sessions", name: "Sessions", keys: "g s", all: sessions, one: session, count: () => live.cluster?.sessions },
   { key: "users", name: "Users", keys: "g u", all: users, one: user },
   { key: "calls", name: "Calls", keys: "g h", all: calls },
+  { key: "tables", name: "Tables", keys: "g b", all: tables },
   { key: "maps", name: "Maps", keys: "g v", all: maps, one: map },
   { key: "streams", name: "Streams", keys: "g r", all: streams, one: stream },
   { key: "messages", name: "Messages", keys: "g m", all: messages, one: messages },
