@@ -34,9 +34,15 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "members have gone without a drain ({{ $value }}): start them again, or use `exosphere dismiss`"
+      # The warning begins after 10 s, so an election does not raise it.
+      - alert: ExosphereTablesStopped
+        expr: exosphere_warnings{kind="no_majority"} > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "tables take no changes on {{ $labels.instance }}: `exosphere tables` says which voters to start"
       # The kinds that are left out have alerts of their own.
       - alert: ExosphereWarning
-        expr: exosphere_warnings{kind!~"missing|overload|store|license_(ends|grace|not_in_force|excess|refusal|excluded)"} > 0
+        expr: exosphere_warnings{kind!~"missing|no_majority|overload|store|license_(ends|grace|not_in_force|excess|refusal|excluded)"} > 0
         for: 3m
         labels: { severity: warning }
         annotations:

@@ -81,6 +81,25 @@ tests:
       - { alertname: ExosphereWarning, eval_time: 10m }
       - { alertname: ExosphereMembersMissing, eval_time: 18m }
 
+  - name: tables that lose their spare voter, and then their majority
+    interval: 1m
+    input_series:
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="no_spare"}', values: "1x5 0x10" }
+      - { series: 'exosphere_warnings{job="exosphere", instance="a", kind="no_majority"}', values: "0x5 1x10" }
+    alert_rule_test:
+      - { alertname: ExosphereTablesStopped, eval_time: 4m }
+      - alertname: ExosphereWarning
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: exosphere, instance: a, kind: no_spare, severity: warning }
+            exp_annotations: { summary: "a has the warning no_spare: its log has the remedy" }
+      - alertname: ExosphereTablesStopped
+        eval_time: 7m
+        exp_alerts:
+          - exp_labels: { job: exosphere, instance: a, kind: no_majority, severity: critical }
+            exp_annotations: { summary: "tables take no changes on a: `exosphere tables` says which voters to start" }
+      - { alertname: ExosphereWarning, eval_time: 12m }
+
   - name: a node that is in trouble
     interval: 1m
     input_series:

@@ -40,6 +40,10 @@ impl Node {
         if let Some(relay) = &report.member.relay {
             write_relay(&mut page, relay);
         }
+        #[cfg(feature = "tables")]
+        if let Some(tables) = self.tables_report() {
+            write_tables(&mut page, &tables);
+        }
         self.write_streams(&mut page);
         write_calls(&mut page, &self.inner.routes.table().call_counts());
         #[cfg(any(feature = "nats", feature = "redis"))]
@@ -312,6 +316,18 @@ fn write_relay(page: &mut MetricsPage, relay: &crate::report::RelayReport) {
     page.gauge("relay_backlog", help).value(backlog);
     let help = "The age of the oldest event that waits, or for how long the relay has failed.";
     page.gauge("relay_age_seconds", help).value(relay.age_ms as f64 / 1_000.0);
+}
+
+#[cfg(feature = "tables")]
+fn write_tables(page: &mut MetricsPage, tables: &crate::report::TablesReport) {
+    let help = "Transactions of the whole cluster that have changed something.";
+    page.counter("tables_commits_total", help).value(tables.commits);
+    page.gauge("tables_bytes", "What all tables count against their limit.").value(tables.bytes);
+    let voters = || tables.members.iter().filter(|member| member.is_voter);
+    page.gauge("tables_voters", "Nodes that count for the majority of a commit.")
+        .value(voters().count());
+    page.gauge("tables_voters_reachable", "Voters that this node reaches, including itself.")
+        .value(voters().filter(|voter| voter.lag.is_some()).count());
 }
 
 #[cfg(any(feature = "nats", feature = "redis"))]
