@@ -22,6 +22,8 @@ mod removals;
 mod rotation;
 mod schedules;
 mod settings;
+#[cfg(all(feature = "cli", feature = "tables"))]
+mod tables;
 #[cfg(feature = "cli")]
 mod terminal;
 mod token_files;

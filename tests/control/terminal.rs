@@ -29,7 +29,7 @@ fn chat(builder: Builder) -> Builder {
 
 /// Returns a command that runs the program against the node at `addr`. The token is in
 /// the link, as nodes print it.
-fn exosphere(addr: SocketAddr, token: &str, args: &[&str]) -> Command {
+pub(super) fn exosphere(addr: SocketAddr, token: &str, args: &[&str]) -> Command {
     let link = format!("http://{addr}/?token={}", encoded(token));
     let mut command = Command::new(env!("CARGO_BIN_EXE_exosphere"));
     command.args(args).env("EXOSPHERE_URL", link).env_remove("EXOSPHERE_TOKEN");
@@ -48,7 +48,7 @@ pub(crate) async fn asked(tower: &Tower, args: &[&str]) -> String {
 }
 
 /// Returns the cells of the row that begins with `first`.
-fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
+pub(super) fn row<'a>(table: &'a str, first: &str) -> Vec<&'a str> {
     let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let mut found = rows.filter(|row| row.first() == Some(&first));
     found.next().unwrap_or_else(|| panic!("there is no row {first:?} in\n{table}"))
