@@ -24,6 +24,8 @@ mod relay;
 mod runtime;
 mod sessions;
 mod signal;
+#[cfg(feature = "sim")]
+mod simulated_disk;
 mod steward;
 mod transaction;
 mod wire;
@@ -63,8 +65,11 @@ use signal::Signal;
 use wire::{Conduit, Opening};
 
 pub(crate) use copy::Bookmark;
-pub(crate) use disk::{AnyFile, Disk};
+use disk::AnyFile;
+pub(crate) use disk::Disk;
 pub(crate) use runtime::IsRunning;
+#[cfg(feature = "sim")]
+pub use simulated_disk::TableDisk;
 pub(crate) use transaction::{Stuck, Transaction};
 
 /// How long a node that shuts down waits until it has given up its lead and its vote.
@@ -82,6 +87,8 @@ pub(crate) struct Surroundings {
     pub(crate) disk: Option<Disk>,
     /// How many nodes must meet to found a group. `None` if no setting says that, although discovery leaves the machine.
     pub(crate) founders: Option<usize>,
+    /// Returns false while the licence may still refuse the node.
+    pub(crate) is_admitted: Box<dyn Fn() -> bool + Send + Sync>,
     pub(crate) calendar: Box<dyn Fn() -> Millis + Send + Sync>,
     pub(crate) seed: u64,
     /// Lets the simulator freeze the node.
@@ -177,7 +184,12 @@ impl Tables {
         self.is_leaving.store(true, Relaxed);
         self.shared.news.notify_one();
         let Current { member: Some(member), obstacle: None } = self.current.get() else { return };
-        let _ = timeout(LEAVE_TIMEOUT, member.until_left()).await;
+        tokio::select! {
+            biased;
+            _ = timeout(LEAVE_TIMEOUT, member.until_left()) => {}
+            // Nobody can take its place without a leader. But the lead is vacant for a moment while it is handed over.
+            () = self.until_stuck_for(LEAVE_TIMEOUT / 5) => return,
+        }
         if let Some(why) = outlook::of_departure(&member) {
             warn!("{why}");
         }
@@ -254,6 +266,18 @@ impl Tables {
             member.filter(|member| !member.scope.is_stopped()).cloned()
         };
         self.current.until(usable).await
+    }
+
+    async fn until_stuck_for(&self, time: Duration) {
+        let until = |is_stuck| {
+            self.current.until(move |it| (it.obstacle.is_some() == is_stuck).then_some(()))
+        };
+        loop {
+            until(true).await;
+            if timeout(time, until(false)).await.is_err() {
+                return;
+            }
+        }
     }
 
     fn member(&self) -> Option<Arc<Member>> {

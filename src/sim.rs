@@ -86,15 +86,14 @@ mod node;
 mod socketio;
 mod store;
 #[cfg(feature = "tables")]
-mod table_disk;
-#[cfg(feature = "tables")]
 mod tables;
 
+#[cfg(feature = "tables")]
+#[doc(hidden)]
+pub use crate::group::TableDisk;
 pub use client::Client;
 pub use cluster::{Builder, Cluster};
 #[doc(hidden)]
 pub use http::Entrance;
 #[cfg(feature = "socketio")]
 pub use socketio::SocketIoClient;
-#[cfg(feature = "tables")]
-pub use table_disk::TableDisk;

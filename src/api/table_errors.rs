@@ -181,7 +181,7 @@ pub enum BackupError {
         reason: String,
     },
     /// The maps cannot be read or written. A restore has replaced the tables, and perhaps some maps: run it again.
-    #[error("cannot use the maps")]
+    #[error("cannot use the maps, so a restore may have replaced only the tables: run it again")]
     Maps(#[from] MapError),
     /// The tables cannot be read or written. Nothing changed, unless the outcome is [unknown](TransactError::Unknown).
     #[error("cannot use the tables")]

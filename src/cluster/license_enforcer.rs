@@ -60,6 +60,13 @@ pub(crate) enum SeatStatus {
     Denied(SeatDenial),
 }
 
+impl SeatStatus {
+    /// Returns whether the node stays in the cluster, with a seat or as a standby.
+    pub(crate) fn admits(&self) -> bool {
+        matches!(self, Self::Granted | Self::Standby(_))
+    }
+}
+
 /// Why a node has no seat.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct SeatDenial {

@@ -382,9 +382,7 @@ impl Mesh {
         if discovery.network.is_none() && config.backplane.is_none() {
             hub.tasks().spawn(Span::current(), probe_awaited_peers(Arc::clone(&local)));
         }
-        let first = Roster::new(Member::new(id, addr, Some(Arc::new(announcement.clone()))), []);
-        info!("Members [1]: peers reach this node at {addr}");
-        let (roster_sender, mut roster) = watch::channel(first);
+        let (roster_sender, mut roster) = watch::channel(first_roster(id, addr, &announcement));
         let (member_events, events) = broadcast::channel(MAX_WAITING_EVENTS);
         let running = run::run(local.clone(), discovered, gossip_out, roster_sender, member_events);
         tasks.spawn_essential("mesh", info_span!(parent: Span::current(), "mesh"), running);
@@ -502,6 +500,12 @@ impl Mesh {
         let _ = tokio::time::timeout(FIRST_PEER_TIMEOUT, self.local.endpoint.wait_idle()).await;
         self.backplane.lock().take();
     }
+}
+
+/// Returns and logs the roster of a node that has no peers yet.
+fn first_roster(id: NodeId, addr: SocketAddr, announcement: &Announcement) -> Roster {
+    info!("Members [1]: peers reach this node at {addr}");
+    Roster::new(Member::new(id, addr, Some(Arc::new(announcement.clone()))), [])
 }
 
 fn parse_seed(seed: &str) -> Result<Seed, MeshError> {

@@ -33,6 +33,9 @@ use crate::{proto::tables::GroupId, store::table_file::TableFile};
 /// How often the index of the last commit is written, if no entry takes it along. It only shortens a restart.
 const COMMITTED_EVERY: Duration = Duration::from_millis(250);
 
+/// A disk that takes longer for one write has failed. Otherwise its leader would keep all others waiting.
+const HANGS_AFTER: Duration = Duration::from_secs(10);
+
 /// After how many bytes of entries a message to a follower ends.
 const MESSAGE_BYTES: usize = 1 << 20;
 
@@ -168,8 +171,12 @@ impl Log {
             let waiters = take(&mut work.waiters);
             if self.failure().is_none() {
                 let (open, random, must_sync) = (file.take(), scope.roll(), !waiters.is_empty());
+                // A new file may take as long as its size needs.
+                let patience = if work.replaces_file { Duration::MAX } else { HANGS_AFTER };
                 let writing = move |disk: &Disk| write(disk, open, work, must_sync, random);
-                file = disk.run(&scope, writing).await.map_err(|error| self.fail(error)).ok();
+                let written = timeout(patience, disk.run(&scope, writing)).await;
+                let written = written.unwrap_or_else(|_| Err(io::Error::other("the disk hangs")));
+                file = written.map_err(|error| self.fail(error)).ok();
             }
             let failure = self.failure();
             for waiter in waiters {
@@ -383,5 +390,5 @@ pub(super) fn bytes_of(entry: &Entry) -> usize {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "sim"))]
 mod tests;

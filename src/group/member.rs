@@ -44,6 +44,9 @@ pub(super) type Raft = openraft::Raft<Types, StateMachine>;
 /// A leader counts as confirmed for this long after a majority has answered it.
 const CONFIRMED_FOR: Duration = Duration::from_millis(1_500);
 
+/// How long a learner runs before it is the second or third voter. A program whose port is taken has ended by then.
+const PROBATION: Duration = Duration::from_secs(2);
+
 /// How often a node that leaves looks whether it may go.
 const LEFT_CHECK_EVERY: Duration = Duration::from_millis(20);
 
@@ -62,8 +65,14 @@ pub(super) struct Member {
     pub(super) turns: Turns,
     pub(super) relayed: Relayed,
     commits_at_start: u64,
-    /// When each member was last present, and whether it was leaving then.
-    last_seen: Mutex<BTreeMap<VoterId, (Instant, bool)>>,
+    last_seen: Mutex<BTreeMap<VoterId, Seen>>,
+}
+
+/// When a member was present, and whether it was leaving then.
+struct Seen {
+    first: Instant,
+    last: Instant,
+    is_leaving: bool,
 }
 
 impl Member {
@@ -223,23 +232,31 @@ impl Member {
         let (present, now) = (self.contacts.present(), clock::now());
         let mut last_seen = self.last_seen.lock();
         last_seen.retain(|id, _| ids.contains(id));
+        let voters = self.voters();
+        let is_fragile = voters.len() < 3 && self.copy.read(|machine| machine.facts().is_open);
         let candidate = |id: VoterId| {
-            let seen = last_seen.entry(id).or_insert((now, false));
+            let seen =
+                last_seen.entry(id).or_insert(Seen { first: now, last: now, is_leaving: false });
+            let is_on_probation =
+                is_fragile && !voters.contains(&id) && now < seen.first + PROBATION;
             let status = present.get(&id).map(|(_, status)| status);
             let attendance = match status.and_then(|status| status.standing.as_ref()) {
-                Some(standing) if standing.is_start_logged() => Attendance::Current,
+                Some(standing) if standing.is_start_logged() && !is_on_probation => {
+                    Attendance::Current
+                }
                 Some(_) => Attendance::Behind,
-                None if now < seen.0 + REPLACED_AFTER => Attendance::Away,
+                None if now < seen.last + REPLACED_AFTER => Attendance::Away,
                 None => Attendance::Gone,
             };
-            if let Some(status) = status {
-                *seen = (now, status.is_leaving);
+            match status {
+                Some(status) => (seen.last, seen.is_leaving) = (now, status.is_leaving),
+                None => seen.first = now,
             }
             let logged = || self.copy.read(|it| Some(it.facts().starts.get(&id)?.has_disk));
             let has_disk = status.map(|status| status.has_disk).or_else(logged).unwrap_or(true);
             let is_named = present.values().any(|(_, status)| status.dismissed.contains(&id));
             let is_dismissed = is_named && status.is_none();
-            (id, Candidate { attendance, is_leaving: seen.1, has_disk, is_dismissed })
+            (id, Candidate { attendance, is_leaving: seen.is_leaving, has_disk, is_dismissed })
         };
         ids.into_iter().map(candidate).collect()
     }

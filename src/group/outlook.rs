@@ -166,8 +166,13 @@ fn is_ready(member: Option<&Member>, survey: &Survey<'_>) -> bool {
         return false;
     };
     let mut members = member.members();
-    for away in members.values_mut().filter(|it| it.attendance == Attendance::Away) {
-        away.attendance = Attendance::Gone;
+    // What is only a matter of seconds counts as having happened.
+    for (id, candidate) in &mut members {
+        if *id == member.voter {
+            candidate.attendance = Attendance::Current;
+        } else if candidate.attendance == Attendance::Away {
+            candidate.attendance = Attendance::Gone;
+        }
     }
     let voters = member.voters();
     let is_changing = member.metrics(|it| it.membership_config.get_joint_config().len() > 1);

@@ -94,7 +94,6 @@ impl Steward {
     async fn run(&mut self, mut recoveries: mpsc::Receiver<RecoveryRequest>) {
         loop {
             let Err(error) = self.open_and_work(&mut recoveries).await;
-            self.close().await;
             // The node must neither count as present, nor as one that knows no group.
             let ended = BTreeSet::from([GroupId::default()]);
             let known = self.shared.status.get().filter(|status| status.standing.is_some());
@@ -106,6 +105,7 @@ impl Steward {
             }
             let obstacle = self.outlook.handle_failure(&self.tables, &error);
             self.tables.current.set(Current { member: None, obstacle: Some(obstacle) });
+            self.close().await; // This takes as long as the disk hangs.
             sleep(REOPEN_AFTER).await;
         }
     }
@@ -150,6 +150,10 @@ impl Steward {
     async fn look(&mut self) -> io::Result<()> {
         if let Some(failure) = self.member.as_ref().and_then(|member| member.failure()) {
             return Err(io::Error::other(failure));
+        }
+        // A node that got a vote, and was refused then, would cost the others their majority.
+        if self.member.is_none() && !(self.shared.around.is_admitted)() {
+            return Ok(());
         }
         self.tell_new_peers();
         let (own, statuses) = (self.status(), self.shared.peers.statuses());

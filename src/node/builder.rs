@@ -399,10 +399,7 @@ impl Builder {
         let tables = super::tables::TableSettings::of(self.storage.path.clone(), &self.mesh);
         let mesh = start_mesh(self.mesh, key, &hub).instrument(span.clone()).await?;
         start_sweeper(&hub, &span);
-        if let Some(mut store) = store {
-            store.make_up_for_damage(self.storage.accepted_loss.as_deref(), &hub).await?;
-            store.begin(&hub, &mesh, &span)?;
-        }
+        begin_store(store, self.storage.accepted_loss.as_deref(), &hub, &mesh, &span).await?;
         let members = Members::new(mesh.roster());
         let routes = Routes::new(self.routes, hub.clone(), clients.clone(), members, span.clone());
         let browser_cookies = self.cookies.into_browser_cookies(&mesh, &self.connect_policy)?;
@@ -486,6 +483,19 @@ async fn open_store(
     let store = LoadedStore::open(path, &mesh.cluster, hub, span).await?;
     mesh.licensing.stored = store.licenses(&mesh.licensing, hub)?;
     Ok(Some(store))
+}
+
+/// Starts writing the store, if there is one, once the node has what that may have lost.
+async fn begin_store(
+    store: Option<LoadedStore>,
+    accepted_loss: Option<&str>,
+    hub: &Arc<Hub>,
+    mesh: &Mesh,
+    span: &Span,
+) -> Result<(), StartError> {
+    let Some(mut store) = store else { return Ok(()) };
+    store.make_up_for_damage(accepted_loss, hub).await?;
+    store.begin(hub, mesh, span)
 }
 
 /// Starts the networking between nodes, and gives the gate the secret from which it derives the keys of users. That is

@@ -7,7 +7,7 @@ use tracing::Span;
 use super::{Inner, Node, inspect::calendar};
 use crate::{
     base::clock,
-    cluster::{Mesh, MeshConfig, SeatStatus},
+    cluster::{Mesh, MeshConfig},
     hub::Hub,
     id::NodeId,
     proto::{Core, Impediment, MemberRules, MissingMember, WrongClock},
@@ -111,8 +111,7 @@ impl Node {
 
 /// Returns false while the licence may still refuse a node.
 pub(super) fn is_admitted(mesh: &Mesh) -> bool {
-    let seat = mesh.enforcer().map(|enforcer| enforcer.lock().seat_status().borrow().clone());
-    matches!(seat, None | Some(SeatStatus::Granted | SeatStatus::Standby(_)))
+    mesh.enforcer().is_none_or(|enforcer| enforcer.lock().seat_status().borrow().admits())
 }
 
 /// Returns the kind and the text of each current warning about members.

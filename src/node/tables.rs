@@ -52,6 +52,7 @@ impl Node {
         let (dial, peer_tasks) = mesh.table_streams();
         let disk = settings.store.as_deref().map(|store| Disk::in_store(store, mesh.cluster()));
         let is_used = hub.gate().channels.use_tables() || disk.as_ref().is_some_and(Disk::exists);
+        let seat = mesh.enforcer().map(|enforcer| enforcer.lock().seat_status());
         let around = Surroundings {
             hub: Arc::clone(hub),
             roster: mesh.roster(),
@@ -60,6 +61,7 @@ impl Node {
             span: span.clone(),
             disk,
             founders: settings.founders,
+            is_admitted: Box::new(move || seat.as_ref().is_none_or(|seat| seat.borrow().admits())),
             calendar: Box::new(|| Millis(clock::unix_millis())),
             seed: getrandom::u64().expect("the system has random numbers"),
             simulation: None,

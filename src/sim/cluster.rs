@@ -214,7 +214,7 @@ impl Cluster {
         }
     }
 
-    /// Starts a crashed node again, with an empty state and a new id. A running node crashes first.
+    /// Starts a crashed node again, with a new id. Only its tables are as it left them. A running node crashes first.
     pub fn restart(&self, node: usize) {
         self.crash(node);
         let _guard = self.runtime.enter();

@@ -17,12 +17,11 @@ use super::{
     Cluster,
     network::{Network, Path},
     node::SimulatedNode,
-    table_disk::TableDisk,
 };
 use crate::{
     api::table_errors::RecoverError,
     base::clock,
-    group::{Surroundings, Tables},
+    group::{Surroundings, TableDisk, Tables},
     hub::{Dial, PeerStream},
     id::NodeId,
     proto::tables::{Millis, majority_of},
@@ -55,6 +54,7 @@ impl Machine {
             span: sim_node.span.clone(),
             disk: Some(self.disk.mount()),
             founders: Some(majority_of(network.len())),
+            is_admitted: Box::new(|| true),
             calendar: Box::new(calendar),
             seed: sim_node.id().to_bits(), // A roll of the network would change the runs of applications without tables.
             simulation: Some(sim_node.is_running()),

@@ -1,14 +1,15 @@
+//! The log through power cuts and full disks.
+
 use openraft::{AsyncRuntime, storage::RaftLogStorageExt};
 
 use super::*;
 use crate::{
     base::Tasks,
-    group::{files::Enrollment, runtime::Runtime},
+    group::{TableDisk, files::Enrollment, runtime::Runtime},
     proto::{
         dice::Dice,
         tables::{LogPlace, VoterId},
     },
-    sim::TableDisk,
 };
 
 fn id(term: u64, index: u64) -> LogId {

@@ -52,6 +52,8 @@ impl<'a> Line<'a> {
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = serde_json::to_vec(self).expect("a line can be written");
+        // Raw JSON of the application may have line breaks, but only between its tokens.
+        bytes.retain(|byte| !matches!(byte, b'\n' | b'\r'));
         bytes.push(b'\n');
         bytes
     }

@@ -92,7 +92,7 @@ pub fn next_step(survey: &Survey<'_>, lineage: &Lineage) -> Step {
         let inherited = heir.map(|heir| heir.group.inherited_commits.min(heir.commits));
         return Step::Leave { inherited_commits: inherited.unwrap_or(0) };
     }
-    if witness_of_copy(survey, own, lineage).is_some() {
+    if is_copy(survey, own, lineage) {
         // A copy may have had other commits than its original, however many each has.
         return Step::Join { group: own.group, sets_aside: own.commits > 0 };
     }
@@ -107,23 +107,18 @@ fn may_found(survey: &Survey<'_>) -> bool {
     survey.is_complete && survey.ended().is_empty() && is_wanted && is_founder
 }
 
-/// Returns a member that proves this node's directory to be a backup or a clone.
-fn witness_of_copy<'a>(
-    survey: &Survey<'a>,
-    own: &Standing,
-    lineage: &Lineage,
-) -> Option<&'a Standing> {
+/// Returns whether a member proves this node's directory to be a backup or a clone.
+fn is_copy(survey: &Survey<'_>, own: &Standing, lineage: &Lineage) -> bool {
     // Two twins accuse each other if both have worked. So they compare what neither can lose again.
     let rank = |node, it: &Standing| (it.is_start_logged(), it.commits_at_start, Reverse(node));
     let mut members = survey.standings().filter(|(_, other)| other.group == own.group);
-    let witness = members.find(|&(node, other)| {
+    members.any(|(node, other)| {
         if other.voter == own.voter && node != survey.node {
             rank(node, other) > rank(survey.node, own)
         } else {
             other.accuses(own.voter, lineage)
         }
-    });
-    witness.map(|(_, standing)| standing)
+    })
 }
 
 /// Decides between two groups of one generation. Only the leader of the one with the lowest id does, and through its log.

@@ -33,7 +33,7 @@ pub struct Candidate {
 pub enum Attendance {
     /// It has nearly all of the log.
     Current,
-    /// It is catching up.
+    /// It is catching up, or has only just come.
     Behind,
     /// It has been absent for less than [`REPLACED_AFTER`].
     Away,

@@ -1,3 +1,5 @@
+//! What a machine makes of runs, of time and of snapshots.
+
 use std::collections::BTreeMap;
 
 use super::*;

@@ -294,3 +294,18 @@ fn a_removed_value_leaves_the_disk_within_a_day() {
         assert!(!is_on_disk());
     });
 }
+
+#[test]
+fn a_second_node_that_ends_right_after_its_start_costs_no_majority() {
+    let cluster = start(2);
+    cluster.run(async {
+        count(&cluster.handle(0)).await.unwrap();
+        drain(&cluster, 1).await;
+        cluster.table_disk(1).set_files(BTreeMap::new());
+        cluster.restart(1);
+        until_members(&cluster, 0, "lv").await;
+        cluster.crash(1);
+        sleep(5 * SECOND).await;
+        assert_eq!(count(&cluster.handle(0)).await.unwrap(), 2);
+    });
+}

@@ -9,8 +9,8 @@ use std::{
 
 use parking_lot::Mutex;
 
+use super::{AnyFile, Disk};
 use crate::{
-    group::{AnyFile, Disk},
     proto::dice::Dice,
     store::{Append, Files},
 };
@@ -76,7 +76,7 @@ impl TableDisk {
         Disk::simulated(move || Ok(Box::new(disk.clone())), LATENCY)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.lock().names.is_empty()
     }
 }
