@@ -9,6 +9,7 @@ use exosphere::{
     SessionId, TopicName, WithdrawError,
     id::{NodeId, Principal, PushKey},
     live::topic_map::MapError,
+    tables::{RecoverError, TableError},
 };
 
 /// Appends the name of an error type, and below it one line for each message.
@@ -74,11 +75,17 @@ fn topic_errors(text: &mut String) {
     section(text, "MapError", [MapError::WriteAfterRead]);
 }
 
+fn table_errors(text: &mut String) {
+    section(text, "TableError", [TableError::InvalidKey { bytes: 300 }, TableError::TooLarge]);
+    section(text, "RecoverError", [RecoverError::NotNeeded]);
+}
+
 #[test]
 fn error_messages_match_the_reviewed_file() {
     let mut text = String::new();
     name_errors(&mut text);
     topic_errors(&mut text);
+    table_errors(&mut text);
     let control = [
         ControlError::Bind(io::ErrorKind::AddrInUse.into()),
         ControlError::Exposed { addr: "0.0.0.0:7080".parse().unwrap() },

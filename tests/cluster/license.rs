@@ -14,6 +14,7 @@ use crate::support::{Chat, Client, Mark, Place, TIMEOUT, example, sees, serve, u
 use exosphere::{
     Builder, Close, Grant, License, MemberState, Message, NotInForce, PublicKey, Session,
     SigningKey, StartError,
+    live::{App, Channel, anyone},
 };
 use futures_util::future::join_all;
 #[cfg(unix)]
@@ -120,6 +121,25 @@ async fn a_standby_node_serves_once_a_licence_place_is_free() {
     let mut client = Client::new(serve(&second), "/echo").await;
     client.send("hello").await;
     assert_eq!(client.text().await, "hello");
+}
+
+#[tokio::test]
+async fn a_standby_node_votes_for_the_tables_and_a_refused_one_does_not() {
+    let place = Place::new("votes");
+    let app = || App::new().channel("/stock", Channel::new(anyone).table());
+    let node = || product(&place).mount(app()).memory_only();
+    let first = node().start().await.unwrap();
+    let voters = || first.tables_report().unwrap().members.iter().filter(|it| it.is_voter).count();
+    let transact = async || first.cluster().transact(|_| Ok(())).await.unwrap();
+    transact().await;
+
+    assert!(matches!(node().start().await, Err(StartError::MaxLicenses { .. })));
+    transact().await;
+    assert_eq!(voters(), 1);
+
+    let _standby = node().wait_for_seat(true).start().await.unwrap();
+    until("the standby votes", || voters() == 2).await;
+    transact().await;
 }
 
 /// Goal: a licence that was installed on one node outlives all nodes, in the store of another.

@@ -9,6 +9,7 @@ use std::{
 use exosphere::{
     live::{asking::Question, functions::Extract, *},
     postgres::Tx,
+    tables,
     typescript::{ChangedWith, TypeScriptError},
 };
 use schemars::JsonSchema;
@@ -131,7 +132,13 @@ fn app() -> App {
         .emits(ADDED)
         .emits(ZOO);
     let hall = App::new().channel("/hall", Channel::new(anyone).typed("Hall").map::<Color>());
-    App::new().channel("/list/{id}", list).emits_to_users(ADDED).merge(hall.asks(STOP))
+    let lamps = Channel::new(anyone)
+        .typed("Lamps")
+        .table::<Color>()
+        .transact("count", |_: tables::Tx, _: Data<Color>| Ok(1_u32))
+        .query("lit", async |_: tables::Tx| Ok(true));
+    let list = App::new().channel("/list/{id}", list).emits_to_users(ADDED);
+    list.merge(hall.asks(STOP)).channel("/lamps", lamps)
 }
 
 #[test]

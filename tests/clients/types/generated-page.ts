@@ -2,7 +2,7 @@
 
 import { connect } from "exosphere";
 import { useChannel, useQuery, useSharedState } from "exosphere/react";
-import type { Color, Hall, List, Me, Task } from "./generated.ts";
+import type { Color, Hall, Lamps, List, Me, Task } from "./generated.ts";
 
 /** Compiles only if the value has exactly this type, which is not `any`. */
 declare function is<Wanted>(): <Found>(value: Found, ...proof: Same<Wanted, Found> extends true ? [] : [never]) => void;
@@ -45,6 +45,13 @@ useQuery(useChannel<List>("/list/7"), "serch", "a");
 const hall = client.follow<Hall["state"], Hall>("/hall", {});
 is<Color>()(hall.state!.press);
 hall.on("map:set", ({ value }) => is<Color>()(value));
+
+// Tables.
+const lamps = client.follow<Lamps["state"], Lamps>("/lamps", {});
+is<Color>()(lamps.state!.door);
+is<number>()(await lamps.call("count", "Red"));
+// @ts-expect-error That is no colour.
+lamps.call("count", "Blue");
 
 // Users.
 const me = client.subscribe<Me>("@me");

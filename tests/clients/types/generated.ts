@@ -10,6 +10,21 @@ export type Hall = {
   state: { [key: string]: Color };
 };
 
+/** The channel `/lamps`. */
+export type Lamps = {
+  calls: {
+    count(data: Color): number;
+  };
+  queries: {
+    lit(): boolean;
+  };
+  events: {
+    "map:set": { key: string; value: Color; order: string };
+    "map:remove": { key: string; order: string };
+  };
+  state: { [key: string]: Color };
+};
+
 /** The channel `/list/{id}`. */
 export type List = {
   calls: {

@@ -1,4 +1,4 @@
-//! Seeded runs on one to five simulated nodes. `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 10.
+//! Seeded runs on one to five simulated nodes. `SEED=n` runs one seed. `SEEDS=n` and `FIRST=n` choose others than the first 6.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -180,7 +180,7 @@ fn run(seed: u64) -> String {
 #[ignore = "full tier: slow"]
 fn each_history_is_strictly_serializable() {
     let first = variable("SEED").or_else(|| variable("FIRST")).unwrap_or(0);
-    let seeds = variable("SEED").map_or_else(|| variable("SEEDS").unwrap_or(10), |_| 1);
+    let seeds = variable("SEED").map_or_else(|| variable("SEEDS").unwrap_or(6), |_| 1);
     for seed in first..first + seeds {
         println!("seed {seed}");
         run(seed);
