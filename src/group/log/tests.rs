@@ -1,5 +1,7 @@
 //! The log through power cuts and full disks.
 
+#![cfg(test)]
+
 use openraft::{AsyncRuntime, storage::RaftLogStorageExt};
 
 use super::*;
