@@ -212,9 +212,10 @@ impl Impediment {
                 yields: &[Own],
             },
             Self::Minority | Self::TooFew => blocks(WITHOUT_MAJORITY),
-            Self::Behind => {
-                Row { blocks: &[Ready, Admit, Serve, Post, Read], yields: &[TakeJob, Fire, Adopt] }
-            }
+            Self::Behind => Row {
+                blocks: &[Ready, Admit, Serve, Post, Read, Expire],
+                yields: &[TakeJob, Fire, Adopt],
+            },
             Self::NoDatabase => Row {
                 blocks: &[Ready, Admit, Serve, Post],
                 yields: &[TakeJob, KeepJob, Adopt, Own],
