@@ -28,7 +28,7 @@
 
 mod condition;
 mod core;
-#[cfg(any(test, feature = "client", feature = "sim"))]
+#[cfg(any(test, feature = "client", feature = "sim", feature = "tables"))]
 pub mod dice;
 mod duties;
 mod explain;

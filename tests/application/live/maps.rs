@@ -329,6 +329,6 @@ async fn a_channel_with_a_map_keeps_nothing_else() {
     for channel in [map().load(load), map().last_value(), map().history(History::default())] {
         let builder = Node::builder("maps").mount(App::new().channel("/map", channel));
         let error = format!("{:?}", builder.start().await.unwrap_err());
-        assert!(error.contains("a channel with `map` has no"), "{error}");
+        assert!(error.contains("a channel with `map` or `table` has no"), "{error}");
     }
 }
