@@ -125,6 +125,14 @@ struct Current {
     member: Option<Arc<Member>>,
     /// Why no transaction can begin.
     obstacle: Option<Arc<str>>,
+    /// True if there has been an obstacle for long.
+    is_stuck: bool,
+}
+
+impl Current {
+    fn without_member(obstacle: Arc<str>) -> Self {
+        Self { member: None, obstacle: Some(obstacle), is_stuck: false }
+    }
 }
 
 type RecoveryRequest = oneshot::Sender<Result<(), String>>;
@@ -139,10 +147,7 @@ impl Tables {
             started: Once::new(),
             recoveries,
             unstarted: Mutex::new(Some(unstarted)),
-            current: Signal::new(Current {
-                member: None,
-                obstacle: Some(outlook::STARTING.into()),
-            }),
+            current: Signal::new(Current::without_member(outlook::STARTING.into())),
             limits: Mutex::default(),
             wants_group: false.into(),
             is_leaving: false.into(),
@@ -179,11 +184,26 @@ impl Tables {
         voter.is_some()
     }
 
+    /// Waits until the voters that were dismissed here have lost their votes. The error says why they keep them.
+    #[cfg(feature = "control")]
+    pub(crate) async fn until_dismissed(&self) -> Result<(), Arc<str>> {
+        let dismissed = self.dismissed.lock().clone();
+        let is_done = |current: &Current| {
+            let votes =
+                |member: &Arc<Member>| dismissed.iter().any(|&id| member.has_committed_vote(id));
+            (!current.member.as_ref().is_some_and(votes)).then_some(())
+        };
+        let waiting = timeout(transaction::FAILOVER, self.current.until(is_done));
+        waiting.await.map_err(|_| self.obstacle())
+    }
+
     /// Gives up the lead, and the vote if the rules allow that. Warns if the tables stop without this node.
     pub(crate) async fn leave(&self) {
         self.is_leaving.store(true, Relaxed);
         self.shared.news.notify_one();
-        let Current { member: Some(member), obstacle: None } = self.current.get() else { return };
+        let Current { member: Some(member), obstacle: None, .. } = self.current.get() else {
+            return;
+        };
         tokio::select! {
             biased;
             _ = timeout(LEAVE_TIMEOUT, member.until_left()) => {}
@@ -280,6 +300,10 @@ impl Tables {
         }
     }
 
+    fn obstacle(&self) -> Arc<str> {
+        self.current.get().obstacle.unwrap_or_else(|| SLOW.into())
+    }
+
     fn member(&self) -> Option<Arc<Member>> {
         self.current.get().member
     }
@@ -363,6 +387,9 @@ impl fmt::Debug for Tables {
         f.debug_struct("Tables").finish_non_exhaustive()
     }
 }
+
+const SLOW: &str = "the leader of the tables is slow, or this node is far behind it: look at their disks and the \
+    network between them";
 
 /// What an application must do before it may use tables on several machines.
 pub(crate) const NO_COUNT: &str = "two halves of a new cluster could each begin tables of their own: set `min_nodes` \

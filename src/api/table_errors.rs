@@ -11,7 +11,10 @@ use super::{
 use crate::{
     group::Stuck,
     message::{JsonError, Refusal, refusal::code},
-    proto::{Close, CloseCode, FailedCall, tables::NoRoom},
+    proto::{
+        Close, CloseCode, FailedCall,
+        tables::{NoRoom, fields::AtRisk},
+    },
 };
 
 /// Returns what a handler's client learns of an error, if that is one of tables.
@@ -56,6 +59,16 @@ pub enum TableError {
     /// The transaction has too many changes. A client gets the code `too_large`.
     #[error("{}", NoRoom::Run)]
     TooLarge,
+    /// The transaction changes or moves something that has a field which its type lacks, and might erase that. A node of the
+    /// release that has added the field can run it. A client gets the code `unavailable`.
+    #[error(
+        "this transaction might erase the stored field {field:?}, which this release of the application does not know: \
+         finish the deploy, or call `Tx::drop_unknown_fields` if that field is gone for good"
+    )]
+    UnknownField {
+        /// The name of the field.
+        field: String,
+    },
     /// A stored value has another type, perhaps that of an earlier release of the application.
     #[error("the value of {key:?} in the table {table:?} has another type: {reason}")]
     Value {
@@ -78,9 +91,19 @@ impl TableError {
                 .or_code(code::TABLE_FULL),
             Self::InvalidKey { .. } => Refusal::own(code::INVALID_DATA, cause).into(),
             Self::TooLarge => FailedCall::too_large(cause),
+            Self::UnknownField { .. } => {
+                let text = "nothing was changed, because this server is not upgraded yet";
+                FailedCall::new(CloseCode::TryAgainLater, text, &cause).or_code(code::UNAVAILABLE)
+            }
             _ => FailedCall::new(CloseCode::Internal, NOT_HANDLED, &cause),
         };
         HandlerError { close: failed.into(), origin: ErrorOrigin::Table }
+    }
+}
+
+impl From<AtRisk> for TableError {
+    fn from(AtRisk(field): AtRisk) -> Self {
+        Self::UnknownField { field }
     }
 }
 
@@ -106,7 +129,7 @@ pub enum TransactError {
         #[doc(hidden)]
         close: Box<Close>,
     },
-    /// No majority of the voters has answered for 16 s. Nothing changed, and trying again may help. A client gets the code
+    /// No majority of the voters answers. Nothing changed, and trying again may help. A client gets the code
     /// `unavailable`.
     #[error("the transaction has not begun: {reason}")]
     NotBegun {
@@ -180,9 +203,12 @@ pub enum BackupError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The maps cannot be read or written. A restore has replaced the tables, and perhaps some maps: run it again.
-    #[error("cannot use the maps, so a restore may have replaced only the tables: run it again")]
+    /// The maps cannot be read for a backup. Trying again may help.
+    #[error("cannot read the maps")]
     Maps(#[from] MapError),
+    /// A restore has replaced the tables, and perhaps some maps. Run it again.
+    #[error("the tables are restored, but not all maps: run the restore again")]
+    PartlyRestored(#[source] MapError),
     /// The tables cannot be read or written. Nothing changed, unless the outcome is [unknown](TransactError::Unknown).
     #[error("cannot use the tables")]
     Tables(#[from] TransactError),

@@ -35,7 +35,7 @@ use crate::{
     id::NodeId,
     proto::tables::{
         Attendance, Candidate, Group, Lineage, Millis, REPLACED_AFTER, Reading, Standing, Status,
-        VoterId, majority_clock, wanted_voters,
+        VoterId, majority_clock, majority_of, wanted_voters,
     },
 };
 
@@ -216,13 +216,31 @@ impl Member {
     pub(super) fn leads(&self) -> bool {
         let confirmed_at = self.metrics(|it| it.last_quorum_acked.filter(|_| it.state.is_leader()));
         let is_recent = |at| openraft::Instant::elapsed(&at) < CONFIRMED_FOR;
-        confirmed_at.is_some_and(|at| is_recent(at.into_inner()) || self.voters().len() == 1)
+        let is_alone = || self.metrics(|it| it.membership_config.voter_ids().count() == 1);
+        confirmed_at.is_some_and(|at| is_recent(at.into_inner()) || is_alone())
     }
 
     /// Returns the voters. While they change, these are the new ones.
     pub(super) fn voters(&self) -> BTreeSet<VoterId> {
         let latest = self.metrics(|it| it.membership_config.get_joint_config().last().cloned());
         latest.unwrap_or_default()
+    }
+
+    /// Returns the voters on which commits depend. While they change, each needs the old and the new majority. So these are
+    /// the old ones if too few of those are present.
+    pub(super) fn needed_voters(&self) -> BTreeSet<VoterId> {
+        let mut sets = self.metrics(|it| it.membership_config.get_joint_config().clone());
+        let latest = sets.pop().unwrap_or_default();
+        let lacks_majority = |old: &BTreeSet<VoterId>| {
+            let present = self.contacts.present();
+            old.iter().filter(|id| present.contains_key(id)).count() < majority_of(old.len())
+        };
+        sets.into_iter().find(lacks_majority).unwrap_or(latest)
+    }
+
+    /// Returns whether this member votes, as far as this node knows of commits.
+    pub(super) fn has_committed_vote(&self, voter: VoterId) -> bool {
+        self.metrics(|it| it.committed_membership_config.voter_ids().any(|id| id == voter))
     }
 
     /// Returns all voters and learners, and what is known of each.
@@ -263,7 +281,7 @@ impl Member {
 
     /// Returns the absent voter whose latest start was as `node`.
     pub(super) fn absent_voter_at(&self, node: NodeId) -> Option<VoterId> {
-        let (voters, present) = (self.voters(), self.contacts.present());
+        let (voters, present) = (self.needed_voters(), self.contacts.present());
         let mut absent = voters.into_iter().filter(|voter| !present.contains_key(voter));
         self.copy.read(|machine| {
             let starts = &machine.facts().starts;
@@ -289,20 +307,21 @@ impl Member {
     }
 
     pub(super) fn standing(&self) -> Standing {
-        let (starts, is_open, commits) = self.copy.read(|machine| {
+        let (starts, is_open, commits, restored_at) = self.copy.read(|machine| {
             let facts = machine.facts();
-            (facts.starts.clone(), facts.is_open, facts.commits)
+            (facts.starts.clone(), facts.is_open, facts.commits, facts.restored_at)
         });
         Standing {
             group: self.group,
             voter: self.voter,
             start: self.enrollment.lineage.latest(),
             starts,
-            voters: self.voters(),
+            voters: self.needed_voters(),
             leads: self.leads(),
             is_open,
             commits,
             commits_at_start: self.commits_at_start,
+            restored_at: restored_at.map(|at| at.0),
             applied: self.copy.applied(),
             last_entry: self.log.last().map(place_of),
         }

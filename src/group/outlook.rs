@@ -79,7 +79,7 @@ impl Outlook {
         }
         let obstacle = match member {
             _ if !has_surveyed => Some((TABLES, STARTING.to_owned())),
-            Some(member) => obstacle_of_member(member, survey),
+            Some(member) => obstacle_of_member(tables, member, survey),
             None => Some(obstacle_to_founding(tables, survey)),
         };
         let is_used = member.is_some() || survey.own.wants_group;
@@ -98,6 +98,11 @@ impl Outlook {
             tables.hub().set_table_warnings(warnings);
         }
         obstacle.map(|(_, why)| why.into())
+    }
+
+    /// Returns whether no transaction could begin for longer than an election or a restart takes.
+    pub(super) fn is_stuck(&self) -> bool {
+        self.stuck_since.is_some_and(|since| clock::now() >= since + WARN_AFTER)
     }
 
     /// Makes the node unready, because its disk has failed. Returns why no transaction can begin.
@@ -184,10 +189,10 @@ fn leader_in<'a>(member: &Member, survey: &Survey<'a>) -> Option<(NodeId, &'a St
     survey.standings().find(|(_, standing)| standing.group == member.group && standing.leads)
 }
 
-fn obstacle_of_member(member: &Member, survey: &Survey<'_>) -> Option<Obstacle> {
+fn obstacle_of_member(tables: &Tables, member: &Member, survey: &Survey<'_>) -> Option<Obstacle> {
     let (is_open, outbox_bytes) = member.copy.read(|it| (it.facts().is_open, it.outbox_bytes()));
     let why = if leader_in(member, survey).is_none() {
-        return Some((NO_MAJORITY, no_majority(member, survey)));
+        return Some((NO_MAJORITY, no_majority(tables, member, survey)));
     } else if !is_open {
         "this node is catching up with the tables, or they wait for `min_nodes` members"
     } else if outbox_bytes > MAX_OUTBOX_BYTES {
@@ -198,8 +203,8 @@ fn obstacle_of_member(member: &Member, survey: &Survey<'_>) -> Option<Obstacle> 
     Some((TABLES, why.to_owned()))
 }
 
-fn no_majority(member: &Member, survey: &Survey<'_>) -> String {
-    let (voters, absent) = (member.voters(), absent_voters(member));
+fn no_majority(tables: &Tables, member: &Member, survey: &Survey<'_>) -> String {
+    let (voters, absent) = (member.needed_voters(), absent_voters(member));
     let present = voters.len() - absent.len();
     if survey.standings().any(|(_, standing)| standing.leads) {
         return "this node belongs to other tables than its peers, and lacks their majority: start those voters, or \
@@ -211,13 +216,27 @@ fn no_majority(member: &Member, survey: &Survey<'_>) -> String {
                 network between them"
             .to_owned();
     }
-    let named = addresses(member, &absent).join(", ");
-    let start = if named.is_empty() { "the other nodes" } else { &named };
+    let why = match voters.len() {
+        0 => "too few of their voters answer: start the other nodes".to_owned(),
+        all => {
+            let named = places_of_stores(tables, addresses(member, &absent)).join(", ");
+            format!("this node reaches {present} of {all} voters: start {named}")
+        }
+    };
     format!(
-        "tables take no changes, because this node reaches {present} of {} voters: start {start}, or repair the \
-         network. If they are gone for good, run `exosphere recover`",
-        voters.len().max(1)
+        "tables take no changes, because {why}, or repair the network. If they are gone for good, run \
+         `exosphere recover`"
     )
+}
+
+/// Names absent voters by their addresses. At one of those, a node with another store may run by now.
+fn places_of_stores(tables: &Tables, addresses: Vec<String>) -> Vec<String> {
+    let roster = tables.shared.around.roster.borrow().clone();
+    let has_status = |id| tables.shared.peers.status_of(id).is_some();
+    let others = roster.members().iter().filter(|node| node.this || has_status(node.id));
+    let taken = BTreeSet::from_iter(others.map(|node| node.addr.to_string()));
+    let name = |at| if taken.contains(&at) { format!("the former store of {at}") } else { at };
+    addresses.into_iter().map(name).collect()
 }
 
 fn obstacle_to_founding(tables: &Tables, survey: &Survey<'_>) -> Obstacle {
@@ -242,7 +261,7 @@ fn obstacle_to_founding(tables: &Tables, survey: &Survey<'_>) -> Obstacle {
 }
 
 fn no_spare(member: &Member) -> Option<Obstacle> {
-    let (voters, absent) = (member.voters(), absent_voters(member));
+    let (voters, absent) = (member.needed_voters(), absent_voters(member));
     let present = &voters - &absent;
     if voters.len() == 1 || present.len() > majority_of(voters.len()) {
         return None;
@@ -278,7 +297,7 @@ fn warnings_of_contents(tables: &Tables, member: &Member) -> impl Iterator<Item 
 
 /// Returns what a node must say if the tables stop with its shutdown, while other members run.
 pub(super) fn of_departure(member: &Member) -> Option<String> {
-    let (voters, absent) = (member.voters(), absent_voters(member));
+    let (voters, absent) = (member.needed_voters(), absent_voters(member));
     let staying = (&voters - &absent).into_iter().filter(|voter| *voter != member.voter).count();
     let has_peers = member.contacts.present().values().any(|(_, status)| !status.is_leaving);
     (has_peers && staying < majority_of(voters.len())).then(|| {
@@ -292,7 +311,7 @@ pub(super) fn of_departure(member: &Member) -> Option<String> {
 
 fn absent_voters(member: &Member) -> BTreeSet<VoterId> {
     let present = member.contacts.present();
-    member.voters().into_iter().filter(|voter| !present.contains_key(voter)).collect()
+    member.needed_voters().into_iter().filter(|voter| !present.contains_key(voter)).collect()
 }
 
 /// Returns where these members last ran.

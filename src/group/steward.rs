@@ -104,7 +104,7 @@ impl Steward {
                     .set(Some(Status { ended: &status.ended | &ended, ..status }.into()));
             }
             let obstacle = self.outlook.handle_failure(&self.tables, &error);
-            self.tables.current.set(Current { member: None, obstacle: Some(obstacle) });
+            self.tables.current.set(Current::without_member(obstacle));
             self.close().await; // This takes as long as the disk hangs.
             sleep(REOPEN_AFTER).await;
         }
@@ -181,7 +181,7 @@ impl Steward {
         self.shared.status.try_change(|last| std::mem::replace(last, own.clone()) != own);
         let member = self.member.clone();
         let obstacle = self.outlook.update(&self.tables, member.as_deref(), &survey, has_surveyed);
-        self.tables.current.set(Current { member, obstacle });
+        self.tables.current.set(Current { member, obstacle, is_stuck: self.outlook.is_stuck() });
         Ok(())
     }
 

@@ -22,13 +22,15 @@ use crate::{
 /// How long a transaction or a read waits for a majority. A handler is cancelled after 25 s.
 pub(super) const PATIENCE: Duration = Duration::from_secs(16);
 
-const SLOW: &str = "the leader of the tables is slow, or this node is far behind it: look at their disks and the \
-    network between them";
+/// Within this time, a majority that has come together commits.
+pub(super) const FAILOVER: Duration = Duration::from_secs(5);
 
 /// One transaction, through all its runs.
 pub(crate) struct Transaction<'a> {
     tables: &'a Arc<Tables>,
     deadline: Instant,
+    /// The deadline of its first run. It is early if the tables have been stuck for long.
+    begins_by: Instant,
     /// True once a run has failed. The next ones keep all others of this node waiting.
     has_failed: bool,
     ticket: Option<Ticket>,
@@ -45,7 +47,9 @@ pub(crate) enum Stuck {
 
 impl<'a> Transaction<'a> {
     pub(crate) fn new(tables: &'a Arc<Tables>) -> Self {
-        Self { tables, deadline: clock::now() + PATIENCE, has_failed: false, ticket: None }
+        let now = clock::now();
+        let begins_by = now + if tables.current.get().is_stuck { FAILOVER } else { PATIENCE };
+        Self { tables, deadline: now + PATIENCE, begins_by, has_failed: false, ticket: None }
     }
 
     /// Runs `work` once, with the cluster's time, and proposes its sketch. Returns `None` if it must run again.
@@ -96,7 +100,7 @@ impl<'a> Transaction<'a> {
                 Ok(None)
             }
             _ if stage.try_withdraw() => Ok(None),
-            _ => Err(Stuck::Unknown(self.obstacle())),
+            _ => Err(Stuck::Unknown(self.tables.obstacle())),
         }
     }
 
@@ -113,14 +117,11 @@ impl<'a> Transaction<'a> {
 
     async fn until_usable(&self) -> Result<Arc<Member>, Stuck> {
         let usable = self.tables.hub().tasks().until_cancelled(self.tables.until_usable());
-        match timeout_at(self.deadline.into(), usable).await {
+        let deadline = if self.has_failed { self.deadline } else { self.begins_by };
+        match timeout_at(deadline.into(), usable).await {
             Ok(Some(member)) if clock::now() < self.deadline => Ok(member),
             Ok(None) => Err(Stuck::NotBegun("the node has ended".into())),
-            _ => Err(Stuck::NotBegun(self.obstacle())),
+            _ => Err(Stuck::NotBegun(self.tables.obstacle())),
         }
-    }
-
-    fn obstacle(&self) -> Arc<str> {
-        self.tables.current.get().obstacle.unwrap_or_else(|| SLOW.into())
     }
 }

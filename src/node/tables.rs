@@ -79,7 +79,7 @@ impl Node {
         routes.directory().tables.get_or_init(|| tables);
     }
 
-    pub(super) fn tables(&self) -> Arc<Tables> {
+    pub(crate) fn tables(&self) -> Arc<Tables> {
         Arc::clone(self.cluster().tables().expect("a node has its tables from its start"))
     }
 }

@@ -97,8 +97,21 @@ async fn an_operator_sees_the_voters_and_dismisses_one_that_has_drained() {
     assert_metric(&a, "exosphere_tables_voters_reachable 2").await;
     assert_eq!(a.get("/api/v1/cluster").await["missing"], json!([]));
     assert_eq!(asked(&a, &["dismiss", &address]).await, format!("dismissed {id} at {address}\n"));
-    until("two voters are left", || voters(&b) == (2, 2)).await;
-    set(&b, "soup", "cold").await;
+    b.node.shutdown().await;
+    set(&a, "soup", "cold").await;
+    until("one voter is left", || voters(&a) == (1, 1)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dismissal_without_a_majority_names_the_recovery() {
+    let place = Place::new("dismissal");
+    let [a, b, c] = three_tills(&place).await;
+    b.node.shutdown().await;
+    c.node.shutdown().await;
+    sees(&a.node, 1).await;
+
+    let (is_done, said) = run(&a, ADMIN, &["dismiss", &c.node.id().to_string()], "").await;
+    assert!(!is_done && said.contains("exosphere recover"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

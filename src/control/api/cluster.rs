@@ -120,8 +120,16 @@ async fn dismiss(operator: Operator, Path(id): Path<String>) -> Result<StatusCod
         if member(node, &id).is_ok() {
             return Err(Problem::conflict("this node is running: drain it instead"));
         }
-        let is_dismissed = id.parse().is_ok_and(|id| node.dismiss_member(id));
-        if is_dismissed { Ok(()) } else { Err(Problem::missing("missing member or absent voter")) }
+        if !id.parse().is_ok_and(|id| node.dismiss_member(id)) {
+            return Err(Problem::missing("missing member or absent voter"));
+        }
+        #[cfg(feature = "tables")]
+        node.tables().until_dismissed().await.map_err(|why| {
+            Problem::conflict(format!(
+                "it is no member any more, but keeps its vote for now: {why}"
+            ))
+        })?;
+        Ok(())
     };
     operator.run("dismiss", &id, act).await
 }

@@ -99,11 +99,11 @@ impl ClusterHandle {
 
     /// Returns the tables and maps as they are now.
     pub(crate) async fn take_backup(&self) -> Result<Backup, BackupError> {
+        let rows = if self.has_used_tables() { current_rows(self).await? } else { Rows::default() };
         let mut maps = Vec::new();
         for name in self.maps("*").await? {
             maps.push((name.clone(), self.any_topic(name).copy_of_map().await?));
         }
-        let rows = if self.has_used_tables() { current_rows(self).await? } else { Rows::default() };
         Ok(Backup { rows, maps })
     }
 
@@ -122,7 +122,7 @@ impl ClusterHandle {
             restore.commit(|tx| Ok(tx.change(Change::SwapInStaged)?)).await?;
         }
         if let Some(maps) = restore.maps {
-            self.replace_maps(maps).await?;
+            self.replace_maps(maps).await.map_err(BackupError::PartlyRestored)?;
         }
         Ok(restore.summary)
     }

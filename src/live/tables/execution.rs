@@ -136,7 +136,8 @@ fn lend(
     may_write: bool,
 ) -> Arc<Lent> {
     let (sketch, ephemeral, cluster) = (Some(sketch).into(), Mutex::default(), cluster.clone());
-    Arc::new(Lent { sketch, ephemeral, cluster, topic, id, now, may_write })
+    let unknown_fields = Mutex::default();
+    Arc::new(Lent { sketch, ephemeral, unknown_fields, cluster, topic, id, now, may_write })
 }
 
 fn roll_back_if_failed<T>(lent: &Lent, result: Result<T>) -> Result<T> {

@@ -19,7 +19,7 @@ use crate::{
     message::{JsonError, Message, event::Event},
     proto::{
         ChannelPart, Pattern,
-        tables::{Change, Expiry, Millis, Sketch, TIMERS, fields::with_unknown_fields},
+        tables::{Change, Expiry, Millis, Sketch, TIMERS, fields::UnknownFields},
         wire::maps,
     },
 };
@@ -40,6 +40,7 @@ pub(super) struct Lent {
     /// `None` once the function has returned.
     pub(super) sketch: Mutex<Option<Sketch>>,
     pub(super) ephemeral: Mutex<Vec<(TopicName, Message)>>,
+    pub(super) unknown_fields: Mutex<UnknownFields>,
     pub(super) cluster: ClusterHandle,
     /// The topic of the call, if there is one.
     pub(super) topic: Option<TopicName>,
@@ -84,8 +85,8 @@ impl Tx {
 
     /// Sets a key's value, which then does not expire.
     ///
-    /// If the transaction has read the old value, the fields of it that a `T` cannot read stay. So an old release of the
-    /// application erases nothing that a new one has added.
+    /// If the transaction has read the old value, the fields of it that a `T` cannot read stay. Where their place is
+    /// unclear, this fails with [`TableError::UnknownField`]. So an old release erases nothing that a new one has added.
     #[doc(alias = "put", alias = "insert")]
     pub fn set<T: DeserializeOwned + Serialize>(
         &self,
@@ -110,7 +111,7 @@ impl Tx {
 
     /// Removes a key, and returns its value.
     #[doc(alias = "delete")]
-    pub fn remove<T: DeserializeOwned>(
+    pub fn remove<T: DeserializeOwned + Serialize>(
         &self,
         table: impl AsRef<Table<T>>,
         key: impl fmt::Display,
@@ -118,7 +119,8 @@ impl Tx {
         let key = key.to_string();
         let value = self.get(table.as_ref(), &key)?;
         let (table, is_followed) = self.writable(table.as_ref().checked_name()?)?;
-        if value.is_some() {
+        if let Some(seen) = self.seen(&table, &key)? {
+            self.0.unknown_fields.lock().handle_removal::<T>(&seen)?;
             self.change(Change::Remove { table, key: key.into(), is_followed })?;
         }
         Ok(value)
@@ -126,9 +128,21 @@ impl Tx {
 
     /// Removes all entries of a table, whatever their number and their type.
     #[doc(alias = "truncate", alias = "drop")]
-    pub fn clear<T>(&self, table: impl AsRef<Table<T>>) -> Result<(), TableError> {
+    pub fn clear<T: DeserializeOwned + Serialize>(
+        &self,
+        table: impl AsRef<Table<T>>,
+    ) -> Result<(), TableError> {
         let (table, is_followed) = self.writable(table.as_ref().checked_name()?)?;
+        for seen in self.with(|sketch| sketch.seen_values(&table))? {
+            self.0.unknown_fields.lock().handle_removal::<T>(&seen)?;
+        }
         self.change(Change::Clear { table, is_followed })
+    }
+
+    /// Lets the rest of this transaction erase the fields that its types cannot read. Call it once your types have given up a
+    /// field for good.
+    pub fn drop_unknown_fields(&self) {
+        self.0.unknown_fields.lock().allow_dropping();
     }
 
     /// Sends an event to the topic of the call, after the commit.
@@ -208,10 +222,13 @@ impl Tx {
         if let Err(error) = serde_json::from_slice::<T>(&json) {
             return Err(unwritable(format!("the value could not be read again: {error}")).into());
         }
-        let seen = self.with(|sketch| sketch.seen(&table, &key).map(|row| row.value.clone()))?;
-        let json = seen.and_then(|stored| with_unknown_fields::<T>(&stored, &json)).unwrap_or(json);
-        let value = Bytes::copy_from_slice(&json); // Without the buffer's spare room.
+        let seen = self.seen(&table, &key)?;
+        let value = self.0.unknown_fields.lock().handle_set::<T>(seen, &json)?;
         self.change(Change::Set { table, key, value, expiry, is_followed })
+    }
+
+    fn seen(&self, table: &str, key: &str) -> Result<Option<Bytes>, TableError> {
+        self.with(|sketch| sketch.seen(table, key).map(|row| row.value.clone()))
     }
 
     fn send<T: Serialize>(

@@ -1,50 +1,269 @@
 //! Keeps the fields of a stored value that an older release of the application does not know.
+//!
+//! Such a field stays with its object, if that keeps its path, or is an unchanged item of the same list. Otherwise the
+//! object has left. It may have been removed, moved or changed, and JSON does not tell which. So a transaction in which
+//! it leaves may write nothing that resembles it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
-/// Returns `new` with those fields of `stored` that a `T` cannot read. Returns `None` if there are none, or if a `T` would
-/// then read something other than `new`. Both are JSON.
-pub(crate) fn with_unknown_fields<T: DeserializeOwned + Serialize>(
-    stored: &[u8],
-    new: &[u8],
-) -> Option<Vec<u8>> {
-    let as_known = |json: &[u8]| serde_json::to_vec(&serde_json::from_slice::<T>(json).ok()?).ok();
-    let parse = |json: &[u8]| serde_json::from_slice::<Value>(json).ok();
-    if !stored.contains(&b'{') {
-        return None;
-    }
-    let known = as_known(stored).filter(|known| known != stored)?;
-    let new = parse(new)?;
-    let mut merged = new.clone();
-    merge(&parse(stored)?, &parse(&known)?, &mut merged);
-    if merged == new {
-        return None;
-    }
-    let merged = serde_json::to_vec(&merged).ok()?;
-    (parse(&as_known(&merged)?)? == new).then_some(merged)
+/// The names of an object's fields.
+type Shape = BTreeSet<String>;
+
+/// The name of a field that a change might erase.
+#[derive(Debug, Eq, PartialEq)]
+pub(crate) struct AtRisk(pub(crate) String);
+
+/// Watches the changes of one transaction.
+#[derive(Debug, Default)]
+pub(crate) struct UnknownFields {
+    may_drop: bool,
+    /// The objects that have left, each with one of its unknown fields.
+    left: BTreeMap<Shape, String>,
+    /// The objects that were added or changed.
+    written: BTreeSet<Shape>,
+    /// The old and new values of the writes that `written` lacks. They are only parsed once an object has left.
+    writes: Vec<(Option<Bytes>, Bytes)>,
 }
 
-/// Adds to `new` what `stored` has beyond `known`, which is the part of it that the application has read.
-fn merge(stored: &Value, known: &Value, new: &mut Value) {
-    match (stored, known, new) {
-        (Value::Object(stored), Value::Object(known), Value::Object(new)) => {
-            for (name, field) in stored {
-                match (known.get(name), new.get_mut(name)) {
-                    (Some(known), Some(new)) => merge(field, known, new),
-                    (None, None) => _ = new.insert(name.clone(), field.clone()),
-                    _ => {}
-                }
+impl UnknownFields {
+    /// From now on, values are written as they are.
+    pub(crate) fn allow_dropping(&mut self) {
+        self.may_drop = true;
+    }
+
+    /// Returns what to store for `new`. `seen` is the value that it replaces, if the transaction has read that.
+    pub(crate) fn handle_set<T: DeserializeOwned + Serialize>(
+        &mut self,
+        seen: Option<Bytes>,
+        new: &[u8],
+    ) -> Result<Bytes, AtRisk> {
+        let mut value = Bytes::copy_from_slice(new);
+        if self.may_drop {
+            return Ok(value);
+        }
+        if let Some((stored, known)) = seen.as_deref().and_then(partly_known::<T>)
+            && let Some(new) = parse(new)
+        {
+            let mut merged = new.clone();
+            self.merge(&stored, &known, &mut merged)?;
+            if known_of::<T>(&merged).is_some_and(|read| read == new) {
+                value = merged.to_string().into();
+            } else {
+                self.note_left(&stored, &known)?;
             }
         }
-        (Value::Array(stored), Value::Array(known), Value::Array(new))
-            if stored.len() == known.len() =>
-        {
-            for (origin, item) in origins(known, new).into_iter().zip(new) {
-                if let Some(at) = origin {
-                    merge(&stored[at], &known[at], item);
+        self.writes.push((seen, value.clone()));
+        self.check_writes().map(|()| value)
+    }
+
+    /// Notes that a value which the transaction has read is removed.
+    pub(crate) fn handle_removal<T: DeserializeOwned + Serialize>(
+        &mut self,
+        seen: &[u8],
+    ) -> Result<(), AtRisk> {
+        let Some((stored, known)) = partly_known::<T>(seen).filter(|_| !self.may_drop) else {
+            return Ok(());
+        };
+        self.note_left(&stored, &known)?;
+        self.check_writes()
+    }
+
+    /// Adds to `new` what `stored` has beyond `known`, which is the part of it that the application has read.
+    fn merge(&mut self, stored: &Value, known: &Value, new: &mut Value) -> Result<(), AtRisk> {
+        match (stored, known, new) {
+            (Value::Object(stored), Value::Object(known), Value::Object(new)) => {
+                for (name, field) in stored {
+                    match (known.get(name), new.get_mut(name)) {
+                        (Some(known), Some(new)) => self.merge(field, known, new)?,
+                        (Some(known), None) => self.note_left(field, known)?,
+                        (None, None) => _ = new.insert(name.clone(), field.clone()),
+                        (None, Some(_)) => {}
+                    }
+                }
+                Ok(())
+            }
+            (Value::Array(stored), Value::Array(known), Value::Array(new))
+                if stored.len() == known.len() =>
+            {
+                self.merge_items(stored, known, new)
+            }
+            _ => self.note_left(stored, known),
+        }
+    }
+
+    fn merge_items(
+        &mut self,
+        stored: &[Value],
+        known: &[Value],
+        new: &mut [Value],
+    ) -> Result<(), AtRisk> {
+        let mut places = places_of(known);
+        let mut kept = BTreeSet::new();
+        for item in new {
+            let text = item.to_string();
+            if let Some(at) = places.get_mut(&text).and_then(VecDeque::pop_front) {
+                self.merge(&stored[at], &known[at], item)?;
+                kept.insert(text);
+            }
+        }
+        for (text, equal) in places_of(known) {
+            let rest = &places[&text];
+            // Of items that look equal, nothing tells which have stayed.
+            let is_unclear = !rest.is_empty()
+                && kept.contains(&text)
+                && equal.iter().any(|&at| stored[at] != stored[equal[0]]);
+            let fields_at = |at: &usize| unknown_in(&stored[*at], &known[*at]);
+            if is_unclear && let Some((_, field)) = equal.iter().flat_map(fields_at).next() {
+                return Err(AtRisk(field.clone()));
+            }
+            for &at in rest {
+                self.note_left(&stored[at], &known[at])?;
+            }
+        }
+        Ok(())
+    }
+
+    fn note_left(&mut self, stored: &Value, known: &Value) -> Result<(), AtRisk> {
+        for (object, field) in unknown_in(stored, known) {
+            let shape = Shape::from_iter(object.keys().cloned());
+            if self.left.contains_key(&shape) {
+                continue;
+            }
+            if self.written.iter().any(|written| resemble(written, &shape)) {
+                return Err(AtRisk(field.clone()));
+            }
+            self.left.insert(shape, field.clone());
+        }
+        Ok(())
+    }
+
+    fn check_writes(&mut self) -> Result<(), AtRisk> {
+        while let Some((old, new)) = self.writes.pop_if(|_| !self.left.is_empty()) {
+            let (old, new) = (old.as_deref().and_then(parse), parse(&new));
+            let mut shapes = BTreeSet::new();
+            add_written(&old.unwrap_or_default(), &new.unwrap_or_default(), &mut shapes);
+            for shape in shapes {
+                if let Some((_, field)) = self.left.iter().find(|(left, _)| resemble(left, &shape))
+                {
+                    return Err(AtRisk(field.clone()));
+                }
+                self.written.insert(shape);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Objects of one type differ in the fields that serde leaves out.
+fn resemble(one: &Shape, other: &Shape) -> bool {
+    one.is_subset(other) || other.is_subset(one)
+}
+
+fn parse(json: &[u8]) -> Option<Value> {
+    serde_json::from_slice(json).ok()
+}
+
+/// Returns what a `T` makes of a value. Only as text does an `f32` stay equal to itself.
+fn known_of<T: DeserializeOwned + Serialize>(value: &Value) -> Option<Value> {
+    parse(&serde_json::to_vec(&serde_json::from_str::<T>(&value.to_string()).ok()?).ok()?)
+}
+
+/// Returns a stored value and what a `T` makes of it, if the `T` ignores any field.
+fn partly_known<T: DeserializeOwned + Serialize>(json: &[u8]) -> Option<(Value, Value)> {
+    if !json.contains(&b'{') {
+        return None;
+    }
+    let known = serde_json::to_vec(&serde_json::from_slice::<T>(json).ok()?).ok()?;
+    if known == json {
+        return None;
+    }
+    let (mut stored, known) = (parse(json)?, parse(&known)?);
+    let mut names = BTreeSet::new();
+    retain_extras(&mut stored, &known, &mut |name| {
+        names.insert(name.to_owned());
+        true
+    });
+    let mut has_unknown = false;
+    for name in names {
+        let mut without = stored.clone();
+        retain_extras(&mut without, &known, &mut |other| other != name);
+        if known_of::<T>(&without).is_some_and(|read| read == known) {
+            has_unknown = true;
+        } else {
+            stored = without; // It was read under another name.
+        }
+    }
+    has_unknown.then_some((stored, known))
+}
+
+/// Of the fields that `known` lacks, keeps in `stored` those that `keeps` wants.
+fn retain_extras(stored: &mut Value, known: &Value, keeps: &mut impl FnMut(&str) -> bool) {
+    match (stored, known) {
+        (Value::Object(stored), Value::Object(known)) => stored.retain(|name, field| {
+            let Some(known) = known.get(name) else { return keeps(name) };
+            retain_extras(field, known, keeps);
+            true
+        }),
+        (Value::Array(stored), Value::Array(known)) if stored.len() == known.len() => {
+            for (item, known) in stored.iter_mut().zip(known) {
+                retain_extras(item, known, keeps);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Returns each field that `known` lacks and that is not empty, with what is known of its object.
+fn unknown_in<'a>(
+    stored: &'a Value,
+    known: &'a Value,
+) -> Vec<(&'a Map<String, Value>, &'a String)> {
+    match (stored, known) {
+        (Value::Object(stored), Value::Object(object)) => {
+            let of_field = |(name, field): (&'a String, &'a Value)| match object.get(name) {
+                Some(known) => unknown_in(field, known),
+                None if is_empty(field) => Vec::new(),
+                None => vec![(object, name)],
+            };
+            stored.iter().flat_map(of_field).collect()
+        }
+        (Value::Array(stored), Value::Array(known)) if stored.len() == known.len() => {
+            stored.iter().zip(known).flat_map(|(item, known)| unknown_in(item, known)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns whether `#[serde(default)]` restores a value.
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.is_empty(),
+        Value::Bool(is_set) => !is_set,
+        Value::Null => true,
+        Value::Number(number) => number.as_f64() == Some(0.0),
+        Value::Object(fields) => fields.is_empty(),
+        Value::String(text) => text.is_empty(),
+    }
+}
+
+/// Adds the shapes of the objects that `new` has added to `old`, or changed.
+fn add_written(old: &Value, new: &Value, shapes: &mut BTreeSet<Shape>) {
+    match new {
+        Value::Object(fields) if old != new && !fields.is_empty() => {
+            shapes.insert(fields.keys().cloned().collect());
+            for (name, field) in fields {
+                add_written(&old[name], field, shapes);
+            }
+        }
+        Value::Array(items) => {
+            let mut places = old.as_array().map(|old| places_of(old)).unwrap_or_default();
+            for item in items {
+                if places.get_mut(&item.to_string()).and_then(VecDeque::pop_front).is_none() {
+                    add_written(&Value::Null, item, shapes);
                 }
             }
         }
@@ -52,75 +271,14 @@ fn merge(stored: &Value, known: &Value, new: &mut Value) {
     }
 }
 
-/// Returns for each item of `new` its place in `known`: that of an equal item, or else its own if no item has taken that.
-fn origins(known: &[Value], new: &[Value]) -> Vec<Option<usize>> {
-    let mut places = BTreeMap::<_, Vec<_>>::new();
-    for (at, item) in known.iter().enumerate().rev() {
-        places.entry(item.to_string()).or_default().push(at);
+/// Returns the places of the items of a list, by their text.
+fn places_of(items: &[Value]) -> BTreeMap<String, VecDeque<usize>> {
+    let mut places = BTreeMap::<_, VecDeque<_>>::new();
+    for (at, item) in items.iter().enumerate() {
+        places.entry(item.to_string()).or_default().push_back(at);
     }
-    let mut is_taken = vec![false; known.len()];
-    let mut origins = vec![None; new.len()];
-    for at in (0..new.len()).filter(|&at| known.get(at) == Some(&new[at])) {
-        is_taken[at] = true;
-        origins[at] = Some(at);
-    }
-    for (origin, item) in origins.iter_mut().zip(new).filter(|(origin, _)| origin.is_none()) {
-        let equal = places.get_mut(&item.to_string());
-        *origin =
-            equal.and_then(|equal| std::iter::from_fn(|| equal.pop()).find(|&at| !is_taken[at]));
-        if let Some(at) = *origin {
-            is_taken[at] = true;
-        }
-    }
-    for (at, origin) in origins.iter_mut().enumerate() {
-        if origin.is_none() && is_taken.get(at) == Some(&false) {
-            *origin = Some(at);
-        }
-    }
-    origins
+    places
 }
 
 #[cfg(test)]
-mod tests {
-    use serde::Deserialize;
-    use serde_json::json;
-
-    use super::*;
-
-    #[derive(Deserialize, Serialize)]
-    struct Tab {
-        #[serde(alias = "old_lines", default, skip_serializing_if = "Vec::is_empty")]
-        lines: Vec<Line>,
-    }
-
-    #[derive(Deserialize, Serialize)]
-    struct Line {
-        dish: String,
-    }
-
-    fn set(stored: &Value, dishes: &[&str]) -> Value {
-        let lines = dishes.iter().map(|&dish| Line { dish: dish.to_owned() }).collect();
-        let new = serde_json::to_vec(&Tab { lines }).unwrap();
-        let merged = with_unknown_fields::<Tab>(stored.to_string().as_bytes(), &new);
-        serde_json::from_slice(&merged.unwrap_or(new)).unwrap()
-    }
-
-    #[test]
-    fn unknown_fields_stay_with_their_items() {
-        let (soup, tea) = (json!({"dish": "soup", "hot": 1}), json!({"dish": "tea", "hot": 2}));
-        let stored = json!({"guest": "ana", "lines": [soup, tea]});
-        let tab = |lines: Value| json!({"guest": "ana", "lines": lines});
-
-        assert_eq!(set(&stored, &["soup", "tea", "pie"]), tab(json!([soup, tea, {"dish": "pie"}])));
-        assert_eq!(set(&stored, &["tea"]), tab(json!([tea])));
-        assert_eq!(set(&stored, &["stew", "tea"]), tab(json!([{"dish": "stew", "hot": 1}, tea])));
-        assert_eq!(set(&stored, &[]), json!({"guest": "ana"}));
-    }
-
-    #[test]
-    fn a_field_that_was_read_under_another_name_is_not_kept() {
-        let stored = json!({"old_lines": [{"dish": "soup"}]});
-        assert_eq!(set(&stored, &["tea"]), json!({"lines": [{"dish": "tea"}]}));
-        assert_eq!(set(&stored, &[]), json!({}));
-    }
-}
+mod tests;

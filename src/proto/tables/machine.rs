@@ -47,6 +47,8 @@ pub(crate) struct Facts {
     pub(crate) origin: GroupId,
     /// How many runs have changed something.
     pub(crate) commits: u64,
+    /// When a backup was last restored into these tables.
+    pub(crate) restored_at: Option<Millis>,
     /// False until the nodes that were there at the founding vote.
     pub(crate) is_open: bool,
     pub(crate) starts: BTreeMap<VoterId, LoggedStart>,
@@ -76,9 +78,10 @@ impl Machine {
         // Pages may have had later writes, which are lost. So the numbers skip those, and differ from a rival's.
         let first = group.generation << 52 | (group.id.0 & 0xfff) << 40;
         self.rows.writes = self.rows.writes.max(first);
-        let Facts { origin, commits, mark, time, .. } = self.facts;
+        let Facts { origin, commits, restored_at, mark, time, .. } = self.facts;
         let origin = if commits == 0 { group.id } else { origin };
-        self.facts = Facts { origin, commits, mark: mark.max(first), time, ..Facts::default() };
+        self.facts =
+            Facts { origin, commits, restored_at, mark: mark.max(first), time, ..Facts::default() };
     }
 
     /// Applies an entry of the log. Adds the keys that it changes to `touches`.
@@ -218,6 +221,9 @@ impl Machine {
         for run in &batch.runs {
             let is_committed = run.try_commit(&mut self.rows, effects);
             self.facts.commits += u64::from(is_committed && run.has_changes());
+            if is_committed && run.restores_backup() {
+                self.facts.restored_at = Some(self.rows.now);
+            }
             committed.push(is_committed);
         }
         self.trim_answers(effects);

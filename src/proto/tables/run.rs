@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{ANSWERS, Change, Row, Rows, STAGED, TableRows, effects::Effects, rows::Version};
@@ -118,6 +119,16 @@ impl Sketch {
         self.rows.get(table, key).filter(|_| has_read)
     }
 
+    /// Returns the values of a table that this run has read.
+    pub(crate) fn seen_values(&self, table: &str) -> Vec<Bytes> {
+        let Some(rows) = self.rows.table(table) else { return Vec::new() };
+        if self.tables_read.contains(table) {
+            return rows.iter().map(|(_, row)| row.value.clone()).collect();
+        }
+        let keys = self.keys_read.get(table).into_iter().flatten();
+        keys.filter_map(|key| Some(rows.get(key)?.value.clone())).collect()
+    }
+
     /// Returns what the run proposes, and the rows as they are if it commits on its base.
     pub(crate) fn finish(self) -> (Run, Rows) {
         let mut reads = Vec::new();
@@ -161,6 +172,10 @@ impl Run {
 
     pub(super) fn has_changes(&self) -> bool {
         !self.changes.is_empty()
+    }
+
+    pub(super) fn restores_backup(&self) -> bool {
+        matches!(self.changes.last(), Some(Change::SwapInStaged))
     }
 
     /// Returns whether the readers of a topic hear of this run.

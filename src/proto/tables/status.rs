@@ -51,6 +51,8 @@ pub struct Standing {
     pub commits: u64,
     /// How many it had applied at its start.
     pub commits_at_start: u64,
+    /// When a backup was last restored, in milliseconds since 1970.
+    pub restored_at: Option<u64>,
     /// The index of the last entry that it has applied.
     pub applied: u64,
     /// The last entry of its log.
@@ -58,6 +60,11 @@ pub struct Standing {
 }
 
 impl Standing {
+    /// Of two groups of one generation, the heavier stays. With a restore, an operator has said which tables are right.
+    pub fn weight(&self) -> impl Ord + use<> {
+        (self.restored_at, self.commits, self.is_open)
+    }
+
     /// Returns whether the log has this node's current start.
     pub fn is_start_logged(&self) -> bool {
         self.starts.get(&self.voter).is_some_and(|logged| logged.start == self.start)

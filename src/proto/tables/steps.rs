@@ -43,7 +43,7 @@ impl<'a> Survey<'a> {
     /// Returns the most advanced standing. Its group is the likeliest to last.
     fn best(&self) -> Option<&'a Standing> {
         let standings = self.standings().map(|(_, standing)| standing);
-        standings.max_by_key(|it| (it.group.generation, it.commits, it.is_open, it.group.id))
+        standings.max_by_key(|it| (it.group.generation, it.weight(), it.group.id))
     }
 }
 
@@ -131,10 +131,9 @@ fn judge(survey: &Survey<'_>, own: &Standing) -> Option<Step> {
     if !own.leads || rivals().any(|rival| rival.group.id < own.group.id) {
         return None;
     }
-    let weight = |it: &Standing| (it.commits, it.is_open);
-    let rival = rivals().max_by_key(|rival| weight(rival))?;
+    let rival = rivals().max_by_key(|rival| rival.weight())?;
     // The judge loses a tie, because the rival may have opened since its status.
-    let (winner, loser) = if weight(rival) >= weight(own) { (rival, own) } else { (own, rival) };
+    let (winner, loser) = if rival.weight() >= own.weight() { (rival, own) } else { (own, rival) };
     Some(Step::Judge { winner: winner.group.id, loser: loser.group.id })
 }
 

@@ -246,7 +246,25 @@ fn an_old_release_keeps_the_fields_of_a_new_one() {
         let add =
             |tx: Tx| Ok(tx.set(&old, 7, &Tab { cents: tx.get(&old, 7)?.unwrap().cents + 1 })?);
         handle.transact(add).await.unwrap();
-        assert_eq!(handle.read(|tx| Ok(tx.get(&new, 7)?)).await.unwrap(), Some(tab(2)));
+        let stored = async |key| handle.read(|tx| Ok(tx.get(&new, key)?)).await.unwrap();
+        assert_eq!(stored(7).await, Some(tab(2)));
+
+        let move_tab = |tx: &Tx| Ok(tx.set(&old, 8, &tx.remove(&old, 7)?.unwrap())?);
+        let archive = |tx: Tx| {
+            for (key, tab) in tx.entries(&old)? {
+                tx.set(old.at("/archive"), key, &tab)?;
+            }
+            Ok(tx.clear(&old)?)
+        };
+        for refused in [handle.transact(|tx| move_tab(&tx)).await, handle.transact(archive).await] {
+            assert!(refused.unwrap_err().to_string().contains(r#"erase the stored field "guest""#));
+        }
+        let knowingly = |tx: Tx| {
+            tx.drop_unknown_fields();
+            move_tab(&tx)
+        };
+        handle.transact(knowingly).await.unwrap();
+        assert_eq!(stored(8).await, Some(serde_json::json!({ "cents": 2 })));
     });
 }
 

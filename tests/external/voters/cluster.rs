@@ -396,6 +396,7 @@ impl Member {
             is_open: self.log.is_open,
             commits: self.log.writes.len(),
             commits_at_start,
+            restored_at: None,
             applied: index,
             last_entry: (index > 0).then_some(LogPlace { index, ..LogPlace::default() }),
         }

@@ -121,6 +121,28 @@ fn a_crash_of_one_of_two_stops_the_tables_and_a_drain_does_not() {
 }
 
 #[test]
+fn a_change_of_voters_that_has_lost_its_old_majority_can_be_recovered() {
+    let mut recoveries = 0;
+    for (millis, leaver) in (0..=120).step_by(20).flat_map(|millis| [(millis, 0), (millis, 1)]) {
+        let cluster = start(2);
+        cluster.run(async {
+            let stays = cluster.handle(1 - leaver);
+            count(&stays).await.unwrap();
+            let _ = timeout(SECOND / 1_000 * millis, cluster.leave_tables(leaver)).await;
+            cluster.crash(leaver);
+            sleep(15 * SECOND).await;
+            if let Err(refused) = timeout(6 * SECOND, count(&stays)).await.unwrap() {
+                assert!(refused.to_string().contains("1 of 2 voters"), "{refused}");
+                cluster.recover_tables(1 - leaver).await.unwrap();
+                assert_eq!(count(&stays).await.unwrap(), 2);
+                recoveries += 1;
+            }
+        });
+    }
+    assert!(recoveries > 0);
+}
+
+#[test]
 fn drains_take_five_voters_to_three_and_any_two_of_those_suffice() {
     let cluster = start(5);
     cluster.run(async {
@@ -219,6 +241,48 @@ fn of_two_groups_the_one_with_more_commits_stays_and_the_other_is_set_aside() {
         assert!(set_aside(&cluster, 1 - longer).unwrap().contains(r#""key":"order","value":2"#));
         assert_eq!(set_aside(&cluster, longer), None);
     }
+}
+
+#[test]
+fn an_old_disk_with_more_commits_does_not_replace_restored_tables() {
+    for seed in 1..=4 {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("backup.jsonl");
+        let backup = [
+            r#"{"backup":1}"#,
+            r#"{"table":"/numbers","key":"order","value":9}"#,
+            r#"{"entries":1}"#,
+        ];
+        std::fs::write(&file, backup.join("\n")).unwrap();
+        let cluster = Cluster::builder(seed).mount(app()).start().unwrap();
+        cluster.run(async {
+            for _ in 0..10 {
+                count(&cluster.handle(2)).await.unwrap();
+            }
+            (0..3).for_each(|node| cluster.crash(node));
+            for node in 0..2 {
+                cluster.table_disk(node).set_files(BTreeMap::new());
+                cluster.restart(node);
+            }
+            cluster.handle(0).restore(&file).await.unwrap();
+            cluster.restart(2);
+            sleep(10 * SECOND).await;
+            assert_eq!(count(&cluster.handle(0)).await.unwrap(), 10);
+        });
+    }
+}
+
+#[test]
+fn a_backup_without_a_majority_names_the_recovery() {
+    let cluster = start(3);
+    cluster.run(async {
+        count(&cluster.handle(0)).await.unwrap();
+        (1..3).for_each(|node| cluster.crash(node));
+        sleep(10 * SECOND).await;
+        let dir = tempfile::tempdir().unwrap();
+        let refused = cluster.handle(0).backup(dir.path().join("backup")).await.unwrap_err();
+        assert!(format!("{refused:?}").contains("exosphere recover"), "{refused:?}");
+    });
 }
 
 #[test]
