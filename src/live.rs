@@ -28,7 +28,7 @@
 //! | [guard](Channel::new) | [`Path`], [`Principal`], `Option<Principal>`, [`Claims`], [`Topic`], [`ClusterHandle`](crate::ClusterHandle), [your own](functions::Extract) | [`Allow`] |
 //! | [load](Channel::load) | a guard's arguments, [`Granted`], [`Rows`] | [`Versioned`] |
 //! | [handler](Channel::on) | a guard's arguments, [`Granted`], [`Data`], [`Caller`] | its answer, or [`Changed`] |
-//! | [transaction](Channel::transact), without `async` | a guard's arguments, [`Granted`], [`Data`], [`tables::Tx`](crate::tables::Tx) | its answer |
+//! | [transaction](Channel::transact), without `async` | a guard's arguments, [`Granted`], [`Data`], [`tables::Tx`] | its answer |
 //! | [query](Channel::query) | a guard's arguments, [`Granted`], [`Data`] | its answer |
 //!
 //! `use exosphere::live::*` imports all that a usual application needs, also the types of the optional features, such as

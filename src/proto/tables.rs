@@ -1,7 +1,7 @@
 //! Tables: values that only transactions change. This module decides, and `group` runs it on Raft.
 //!
-//! A node runs a transaction on a frozen copy of all [rows](Rows), which yields a [`Run`]: what it has read, and what it
-//! changes. Raft orders the runs. Each node's [`Machine`] then checks a run's reads, and applies all of it or nothing.
+//! A node runs a transaction on a frozen copy of all `Rows`, which yields a `Run`: what it has read, and what it
+//! changes. Raft orders the runs. Each node's `Machine` then checks a run's reads, and applies all of it or nothing.
 //!
 //! The nodes that share a log are a *group*, and each is a *member* of it. Raft proves nothing about who founds a group,
 //! who votes in it, and what follows a recovery. Those rules are in [`next_step`] and [`wanted_voters`].
