@@ -14,9 +14,9 @@ use crate::{check_seeds, record, variable};
 
 #[test]
 #[ignore = "full tier: slow"]
-fn clients_end_with_the_map_of_the_nodes_and_devices_begin_once_and_in_time() {
+fn clients_end_with_the_map_of_the_nodes_and_devices_begin_once_and_soon() {
     const TEST: &str =
-        "maps::clients_end_with_the_map_of_the_nodes_and_devices_begin_once_and_in_time";
+        "maps::clients_end_with_the_map_of_the_nodes_and_devices_begin_once_and_soon";
     match variable("SEED") {
         Some(seed) => record::run_seed(seed, story::run),
         None => check_seeds(TEST, 40, story::COUNTED, &[]),
