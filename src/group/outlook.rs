@@ -208,7 +208,8 @@ fn no_majority(tables: &Tables, member: &Member, survey: &Survey<'_>) -> String 
     let present = voters.len() - absent.len();
     if survey.standings().any(|(_, standing)| standing.leads) {
         return "this node belongs to other tables than its peers, and lacks their majority: start those voters, or \
-                stop this node and move the folder `tables` out of its store"
+                run `exosphere recover`, which first says which tables would stay. To keep those of its peers, stop \
+                this node and move the folder `tables` out of its store"
             .to_owned();
     }
     if present >= majority_of(voters.len()) {
@@ -364,7 +365,7 @@ impl Tables {
         let (own, statuses) = (self.shared.status.get()?, self.shared.peers.statuses());
         let peers = statuses.iter().map(|(node, status)| (*node, &**status)).collect();
         let survey = Survey { node: self.hub().id(), own: &own, peers, is_complete: false };
-        let Recovery { source, lost, may_lose_writes, .. } = plan_recovery(&survey)?;
+        let Recovery { source, lost, may_lose_writes, rival_commits, .. } = plan_recovery(&survey)?;
         let status: Arc<Status> =
             self.shared.peers.status_of(source).unwrap_or_else(|| own.clone());
         let standing = status.standing.clone().unwrap_or_default();
@@ -376,6 +377,7 @@ impl Tables {
             commits: standing.commits,
             must_stay_off: lost.filter(|&it| !is_running(it)).map(|it| it.to_string()).collect(),
             may_lose_writes,
+            rival_commits,
         };
         Some((source, report))
     }

@@ -1,7 +1,7 @@
 //! Publishes the effects of commits into the leader's journal, from where they reach clients as all events do.
 //!
 //! Behind them goes their *mark*, as a record of the journal. A new leader goes on at the highest mark that it knows, and
-//! each message has a key, so none comes twice. The log keeps the effects until all peers have the mark.
+//! each node filters what it has had, so nothing comes twice. The log keeps the effects until all peers have the mark.
 
 use std::{
     sync::{
@@ -20,7 +20,7 @@ use crate::{
     message::Message,
     proto::{
         Core, Impediment, Reach, Refused,
-        tables::{Effect, GroupId, Rows},
+        tables::{Effect, EffectId, GroupId, Machine, Rows},
         wire::maps::Checksum,
     },
 };
@@ -92,19 +92,21 @@ async fn try_publish_next(member: &Member) -> bool {
     let published = &member.relayed.published;
     let next = member.copy.read(|machine| {
         let (mark, effects) = machine.effects_after(published.get()).next()?.clone();
-        Some((machine.facts().origin, mark, effects))
+        Some((machine.ancestry(), mark, effects))
     });
     // Until then, the node may lack the mark of the last leader.
     let lacks_journal = [Impediment::Searching, Impediment::Starting, Impediment::Behind];
-    let Some((origin, mark, effects)) =
+    let Some((ancestry, mark, effects)) =
         next.filter(|_| !lacks_journal.iter().any(|&it| hub.impediments().contains(it)))
     else {
         return false;
     };
-    if hub.read(|core| core.table_mark(origin)) < mark {
+    if hub.read(|core| core.table_mark(ancestry)) < mark {
         for (number, chunk) in effects.chunks(AT_ONCE).enumerate() {
             let is_last = (number + 1) * AT_ONCE >= effects.len();
-            if publish(hub, (origin, mark, number * AT_ONCE), chunk, is_last).is_err() {
+            let first =
+                EffectId { origin: ancestry.origin, mark, place: (number * AT_ONCE) as u64 };
+            if publish(hub, first, chunk, is_last).is_err() {
                 return false;
             }
             tokio::task::consume_budget().await;
@@ -114,32 +116,27 @@ async fn try_publish_next(member: &Member) -> bool {
     true
 }
 
-/// Publishes some effects of one mark, the first of which has the place `first` among them.
-fn publish(
-    hub: &Hub,
-    (origin, mark, first): (GroupId, u64, usize),
-    effects: &[Effect],
-    is_last: bool,
-) -> Result<(), Refused> {
+/// Publishes some effects of one mark, beginning with `first`.
+fn publish(hub: &Hub, first: EffectId, effects: &[Effect], is_last: bool) -> Result<(), Refused> {
     let warn = |topic: &str, why: &dyn std::fmt::Display| {
         hub.warnings().note(Incident::RelayRefused, topic, why);
     };
-    let prepared = effects.iter().zip(first..).filter_map(|(effect, place)| {
+    let prepared = effects.iter().zip(first.place..).filter_map(|(effect, place)| {
         let topic = TopicName::parse_any(effect.topic())?;
         let message = prepare(hub, &topic, effect).inspect_err(|why| warn(&topic, why)).ok()?;
-        Some((topic, format!("t{:x}.{mark:x}.{place:x}", origin.0), message))
+        Some((topic, EffectId { place, ..first }, message))
     });
     let prepared = Vec::from_iter(prepared);
     let mut refused = Vec::new();
     let done = hub.with(|core, now| {
-        for (topic, key, message) in prepared {
-            match core.relay_from_tables(&topic, &key, message, now) {
+        for (topic, id, message) in prepared {
+            match core.relay_from_tables(&topic, id, message, now) {
                 Err(Refused::Leaving) => return Err(Refused::Leaving),
                 Err(why) => refused.push((topic, why)),
                 Ok(()) => {}
             }
         }
-        if is_last { core.set_table_mark(origin, mark, now) } else { Ok(()) }
+        if is_last { core.set_table_mark(first.origin, first.mark, now) } else { Ok(()) }
     });
     for (topic, why) in refused {
         warn(&topic, &why);
@@ -164,19 +161,19 @@ fn prepare(hub: &Hub, topic: &TopicName, effect: &Effect) -> Result<Option<Messa
 
 /// Gives the clients of these tables a gap, because other tables have replaced them.
 pub(super) fn raise_gaps(hub: &Hub, rows: &Rows, era: u64) {
+    let id = EffectId { origin: GroupId(era), mark: 0, place: 0 };
     let followed = rows.listed_tables().filter(|(_, table)| table.is_followed());
     for topic in followed.filter_map(|(name, _)| TopicName::parse_any(name)) {
         // A topic that takes no gap has no readers.
-        let _ =
-            hub.with(|core, now| core.relay_from_tables(&topic, &format!("t{era:x}"), None, now));
+        let _ = hub.with(|core, now| core.relay_from_tables(&topic, id, None, now));
     }
 }
 
 /// Waits until this node's journal has the events up to a mark, but not for long.
 pub(super) async fn until_published(member: &Member, mark: u64) {
-    let origin = member.copy.read(|machine| machine.facts().origin);
+    let ancestry = member.copy.read(Machine::ancestry);
     let from_here = member.relayed.published.until(|&own| (own >= mark).then_some(()));
-    let from_peer = member.hub().until_reported(|core: &Core| core.table_mark(origin) >= mark);
+    let from_peer = member.hub().until_reported(|core: &Core| core.table_mark(ancestry) >= mark);
     let either = async {
         tokio::select! {
             biased;
@@ -189,8 +186,8 @@ pub(super) async fn until_published(member: &Member, mark: u64) {
 
 /// Does the work of [`Tables::settled_checksum`](super::Tables::settled_checksum).
 pub(super) fn settled_checksum(member: &Member, table: &str) -> Option<Checksum> {
-    let origin = member.copy.read(|machine| machine.facts().origin);
-    let in_journal = member.hub().read(|core| core.table_mark(origin));
+    let ancestry = member.copy.read(Machine::ancestry);
+    let in_journal = member.hub().read(|core| core.table_mark(ancestry));
     member.copy.read(|machine| {
         let mut unpublished = machine.effects_after(in_journal).flat_map(|(_, it)| it.iter());
         let is_settled = machine.facts().is_open

@@ -27,8 +27,8 @@ use crate::{
     proto::{
         Impediment,
         tables::{
-            Action, Group, GroupId, Lineage, LogPlace, Machine, Status, Step, Survey, VoterId,
-            next_step, plan_recovery,
+            Action, Ancestry, Group, GroupId, Lineage, LogPlace, Machine, Status, Step, Survey,
+            VoterId, next_step, plan_recovery,
         },
     },
 };
@@ -70,6 +70,8 @@ struct Steward {
     member: Option<Arc<Member>>,
     ended: BTreeSet<GroupId>,
     outlook: Outlook,
+    /// What the core knows about the member's tables.
+    announced: Option<Ancestry>,
     /// Since when the node has known its peers.
     found_at: Option<Instant>,
     /// The tasks that send the status, by peer. Each holds the other end of its `Arc`.
@@ -85,6 +87,7 @@ impl Steward {
             member: None,
             ended: BTreeSet::new(),
             outlook: Outlook::default(),
+            announced: None,
             found_at: None,
             told: BTreeMap::new(),
             listed_at: None,
@@ -151,6 +154,7 @@ impl Steward {
         if let Some(failure) = self.member.as_ref().and_then(|member| member.failure()) {
             return Err(io::Error::other(failure));
         }
+        self.announce_tables();
         // A node that got a vote, and was refused then, would cost the others their majority.
         if self.member.is_none() && !(self.shared.around.is_admitted)() {
             return Ok(());
@@ -183,6 +187,15 @@ impl Steward {
         let obstacle = self.outlook.update(&self.tables, member.as_deref(), &survey, has_surveyed);
         self.tables.current.set(Current { member, obstacle, is_stuck: self.outlook.is_stuck() });
         Ok(())
+    }
+
+    /// Tells the core which tables this node has. A member that has just joined has none yet.
+    fn announce_tables(&mut self) {
+        let member = self.member.as_ref().filter(|member| member.copy.applied() > 0);
+        let ancestry = member.map(|member| member.copy.read(Machine::ancestry));
+        if std::mem::replace(&mut self.announced, ancestry) != ancestry {
+            self.tables.hub().with(|core, _| core.set_tables(ancestry));
+        }
     }
 
     fn status(&self) -> Status {
@@ -355,6 +368,7 @@ impl Steward {
 
     async fn start_member(&mut self, stored: Stored) -> io::Result<()> {
         self.member = Some(Member::start(&self.shared, stored).await?);
+        self.announce_tables();
         self.shared.news.notify_one();
         Ok(())
     }

@@ -40,6 +40,8 @@ mod readers;
 mod restore;
 mod resuming;
 mod suspended;
+#[cfg(feature = "tables")]
+mod table_events;
 
 use std::{
     borrow::Cow,
@@ -180,6 +182,8 @@ pub struct Replica {
     pub(super) doubts: Doubts,
     /// The deduplication keys of recently published messages.
     pub(super) keys: PublishedKeys,
+    #[cfg(feature = "tables")]
+    table_events: Option<super::tables::EventFilter>,
     records: Records,
     pub(super) maps: Maps,
     map_checks: VecDeque<maps::MapCheck>,
@@ -216,6 +220,8 @@ impl Replica {
             early_ops: VecDeque::new(),
             doubts: Doubts::default(),
             keys: PublishedKeys::default(),
+            #[cfg(feature = "tables")]
+            table_events: None,
             records: Records::default(),
             maps: Maps::default(),
             map_checks: VecDeque::new(),
@@ -253,6 +259,8 @@ impl Replica {
                 entry.cause = cause;
                 self.note_effect(&entry);
                 let entry = self.deduplicate(Arc::new(entry), now);
+                #[cfg(feature = "tables")]
+                let entry = self.screen(entry, self.table_events);
                 self.store(entry, now);
             }
             op => self.fold(id, op, now),

@@ -8,6 +8,7 @@
 
 pub(crate) mod backup;
 mod effects;
+mod events;
 pub(crate) mod fields;
 mod machine;
 mod rows;
@@ -18,6 +19,7 @@ mod time;
 mod voters;
 
 pub(crate) use effects::{Effect, Touch};
+pub(crate) use events::{Ancestry, EffectId, EventFilter};
 pub(crate) use machine::{Action, Batch, BatchOutcome, Command, Machine, Part, ProposerId};
 pub(crate) use rows::{ANSWERS, Change, Expiry, Row, Rows, STAGED, TIMERS, TableRows};
 pub(crate) use run::{MAX_RUN_BYTES, NoRoom, Run, Sketch, TableLimits};

@@ -58,4 +58,6 @@ pub struct RecoveryReport {
     pub must_stay_off: Vec<String>,
     /// True if only the lost voters may have had a write that was answered.
     pub may_lose_writes: bool,
+    /// If running nodes have other tables, how many commits those have. They stop, and are set aside into files.
+    pub rival_commits: u64,
 }

@@ -40,9 +40,9 @@ pub(crate) fn report(report: &Value) -> String {
             if member["has_store"] == true { "store" } else { "memory" }.to_owned(),
         ]);
     }
-    let sizes = ["tables", "keys", "bytes", "commits", "generation"];
+    let sizes = ["tables", "keys", "bytes", "commits"];
     let sizes = sizes.map(|name| format!("{name} {}", text(&report[name]))).join("   ");
-    let mut output = format!("{sizes}\n\n{members}");
+    let mut output = format!("{sizes}   recoveries {}\n\n{members}", text(&report["generation"]));
     if !report["obstacle"].is_null() {
         output += &format!("\nno transaction can begin: {}\n", text(&report["obstacle"]));
     }
@@ -71,7 +71,7 @@ pub(crate) fn recovered(report: &Value) -> String {
         return "no recovery is needed: a majority of the voters answers, or there are no tables\n"
             .to_owned();
     }
-    format!("recovered: the tables go on from {}", consequences(report))
+    format!("recovered: the tables go on from the node at {}\n", text(&report["source"]))
 }
 
 fn consequences(plan: &Value) -> String {
@@ -85,11 +85,18 @@ fn consequences(plan: &Value) -> String {
         output += &format!("these machines must stay off: {lost}\n");
         output += "if they are only cut off, they may take writes that are lost later\n";
     }
-    if plan["may_lose_writes"] == true {
-        output + "answered writes may be lost, because only the lost voters may have them\n"
-    } else {
-        output + "no answered write is lost\n"
+    let rival_commits = plan["rival_commits"].as_u64().unwrap_or(0);
+    if rival_commits > 0 {
+        output += &format!(
+            "other nodes have different tables, with {rival_commits} commits: those stop, and are set aside into files\n"
+        );
     }
+    if plan["may_lose_writes"] == true {
+        output += "answered writes may be lost, because only the lost voters may have them\n";
+    } else if rival_commits == 0 {
+        output += "no answered write is lost\n";
+    }
+    output
 }
 
 /// Downloads a backup. It replaces `path` only once all of it is on the disk.
@@ -140,7 +147,7 @@ fn copy_complete(download: impl BufRead, file: &mut impl Write) -> io::Result<u6
 
 /// Formats the result of a backup.
 pub(crate) fn saved(result: &Value) -> String {
-    format!("wrote {} entries to {}\n", text(&result["entries"]), text(&result["file"]))
+    format!("wrote the tables and maps to {}\n", text(&result["file"]))
 }
 
 /// Uploads a backup, once that is confirmed.

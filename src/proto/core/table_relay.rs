@@ -4,19 +4,23 @@ use std::time::Instant;
 
 use super::{Core, Refused};
 use crate::{
-    id::{Cause, TopicName},
+    id::TopicName,
     message::Message,
-    proto::{Act, Recipients, RecordKey, tables::GroupId},
+    proto::{
+        Act, Recipients, RecordKey,
+        tables::{Ancestry, EffectId, GroupId},
+        wire::marks::OwnKey,
+    },
 };
 
 impl Core {
-    /// Publishes an effect of a commit, unless one with this key is known. Without a message, that is a gap.
+    /// Publishes an effect of a commit, unless its key is known. Without a message, that is a gap.
     ///
     /// A majority has decided it, so a node that has stopped still publishes it.
     pub(crate) fn relay_from_tables(
         &mut self,
         topic: &TopicName,
-        key: &str,
+        id: EffectId,
         message: Option<Message>,
         now: Instant,
     ) -> Result<(), Refused> {
@@ -27,8 +31,10 @@ impl Core {
         if let Some(by) = last_mark.filter(|by| by.origin != self.id) {
             self.follow_repeated(by, now);
         }
-        let Some(message) = message else { return self.publish_gap(topic, key, now).map(drop) };
-        let cause = Cause::published(key.parse().expect("the key is short"));
+        let Some(message) = message else {
+            return self.publish_gap(topic, &id.to_string(), now).map(drop);
+        };
+        let cause = OwnKey::effect(id);
         self.publish_own(topic, Recipients::Everyone, message, Some(cause), now).map(drop)
     }
 
@@ -45,11 +51,13 @@ impl Core {
         Ok(())
     }
 
+    /// Sets which tables this node has. The events of any others become gaps here.
+    pub(crate) fn set_tables(&mut self, ancestry: Option<Ancestry>) {
+        self.replica.set_tables(ancestry);
+    }
+
     /// Returns the mark up to which this node has the effects of those tables, or 0.
-    pub(crate) fn table_mark(&self, origin: GroupId) -> u64 {
-        let record = self.replica.records().get(&RecordKey::TableMark);
-        let mark = record
-            .and_then(|(_, value)| value.strip_prefix(&origin.0.to_be_bytes())?.first_chunk());
-        mark.map_or(0, |mark| u64::from_be_bytes(*mark))
+    pub(crate) fn table_mark(&self, ancestry: Ancestry) -> u64 {
+        self.replica.table_mark(ancestry)
     }
 }

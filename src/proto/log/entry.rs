@@ -146,6 +146,13 @@ impl Entry {
         Self { original, ..self.with(Recipients::only([]), Message::binary(Bytes::new())) }
     }
 
+    /// Returns a [gap](Self::is_gap) for all readers, which takes the entry's place in the log.
+    #[cfg(feature = "tables")]
+    pub(in crate::proto) fn as_gap(&self, key: &str) -> Self {
+        let gap = self.with(Recipients::only([]), Self::gap_for(&Recipients::Everyone));
+        Self { cause: Some(OwnKey::gap(key)), is_value: false, notice: None, ..gap }
+    }
+
     /// Returns the entry as it was before it was [emptied](Self::emptied), if that is remembered.
     pub(in crate::proto) fn with_original_payload(self: &Arc<Self>) -> Arc<Self> {
         match self.original.as_deref() {
@@ -199,7 +206,7 @@ impl Entry {
         self.to.are_none() && !self.message.is_empty() && self.own_key() == Some(OwnKey::Gap)
     }
 
-    fn own_key(&self) -> Option<OwnKey> {
+    pub(in crate::proto) fn own_key(&self) -> Option<OwnKey> {
         self.cause.as_ref().and_then(OwnKey::of)
     }
 

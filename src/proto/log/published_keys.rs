@@ -16,7 +16,7 @@ use std::{
 
 use crate::{
     id::{MessageId, PushKey, TopicName},
-    proto::{Entry, Threshold, limits::REMEMBERED_FOR, time::Calendar},
+    proto::{Entry, Threshold, limits::REMEMBERED_FOR, time::Calendar, wire::marks::OwnKey},
 };
 
 /// How long a key is remembered.
@@ -25,6 +25,9 @@ pub(crate) const KEPT_FOR: Duration = REMEMBERED_FOR;
 /// Two messages with one key are the same only if they were published within this time. The rest of [`KEPT_FOR`] allows
 /// for the delays and clocks of nodes: one that forgets a key first must not publish a message that others drop.
 pub(crate) const TWINS_WITHIN: Duration = Duration::from_secs(595);
+
+/// How long the key of an event of the tables is remembered. It only spares readers a gap, so it must not crowd out others.
+const EFFECTS_KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// How many keys are remembered by default. That is enough for 1,000 a second.
 pub(crate) const DEFAULT_LIMIT: usize = 655_360;
@@ -68,7 +71,10 @@ impl PublishedKeys {
     /// message.
     pub(crate) fn try_remember(&mut self, key: &PushKey, entry: &Entry, now: Instant) -> bool {
         let place = (entry.topic.clone(), key.clone());
-        let Some(known) = self.insert(place, entry.id, entry.age, entry.keyed_at(), now) else {
+        let life =
+            if entry.own_key() == Some(OwnKey::Effect) { EFFECTS_KEPT_FOR } else { KEPT_FOR };
+        let age = entry.age.saturating_add(KEPT_FOR - life);
+        let Some(known) = self.insert(place, entry.id, age, entry.keyed_at(), now) else {
             return true;
         };
         if !known.was_here {
@@ -299,6 +305,18 @@ mod tests {
         assert_eq!(keys.get(&topic("/a"), &key(2), now), None, "it was the oldest");
         keys.forget(9, now + KEPT_FOR);
         assert_eq!((keys.known.len(), keys.expiry_order.len(), keys.evicted()), (0, 0, 1));
+    }
+
+    #[test]
+    fn the_keys_of_busy_tables_give_way_before_those_of_the_application() {
+        let (mut keys, now) = (PublishedKeys { limit: 2, ..PublishedKeys::default() }, start());
+        keys.try_remember(&key(1), &message(1, 300 * SECOND), now);
+        for seq in 2..9 {
+            let key = PushKey::Named(format!("exosphere-tx:1.{seq}.0").into());
+            let event = message(seq, Duration::ZERO).caused_by(Some(Cause::published(key.clone())));
+            keys.try_remember(&key, &event, now);
+        }
+        assert_eq!(keys.get(&topic("/a"), &key(1), now), Some(id(1)));
     }
 
     #[test]

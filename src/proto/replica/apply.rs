@@ -134,6 +134,10 @@ impl Replica {
 
     /// Merges a version of a record by the rules of its kind, and queues a change if the record has changed.
     pub(in crate::proto) fn apply_record(&mut self, key: RecordKey, record: Record) {
+        #[cfg(feature = "tables")]
+        if let (RecordKey::TableMark, Some(value)) = (&key, &record.value) {
+            self.note_table_mark(value);
+        }
         let merged = match key.kind().rules().merge {
             Merge::HigherRank => None,
             Merge::HigherRankWithProgress => ReaderRecord::merged(&key, &record, self),

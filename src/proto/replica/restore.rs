@@ -44,6 +44,9 @@ pub(in crate::proto) struct SnapshotMerge {
     maps: MapMerge,
     /// The effects of the decisions that the snapshot replaces. They follow once all sessions are known.
     missed: Vec<Change>,
+    /// The filter as it was before the merge, because the snapshot's topics come in any order.
+    #[cfg(feature = "tables")]
+    table_events: Option<crate::proto::tables::EventFilter>,
 }
 
 impl Replica {
@@ -97,6 +100,8 @@ impl Replica {
             has_all_records: false,
             maps: MapMerge::new(&self.maps),
             missed: Vec::new(),
+            #[cfg(feature = "tables")]
+            table_events: self.table_events,
         })
     }
 
@@ -151,6 +156,8 @@ impl Replica {
                     if entry.age < KEPT_FOR && !self.is_known_duplicate(&entry) {
                         entry = self.deduplicate(entry, now);
                     }
+                    #[cfg(feature = "tables")]
+                    let entry = self.screen(entry, restoring.table_events);
                     self.store(entry, now);
                 }
             }

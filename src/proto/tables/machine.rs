@@ -10,8 +10,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ANSWERS, Effect, Group, GroupId, LoggedStart, Millis, Reading, Row, Rows, Run, TIMERS, Touch,
-    VoterId, effects::Effects, time::ClusterTime,
+    ANSWERS, Ancestry, Effect, Group, GroupId, LoggedStart, Millis, Reading, Row, Rows, Run,
+    TIMERS, Touch, VoterId, effects::Effects, events::MARK_COUNTER_BITS, time::ClusterTime,
 };
 use crate::proto::limits::REMEMBERED_FOR;
 
@@ -56,6 +56,8 @@ pub(crate) struct Facts {
     pub(crate) losers: BTreeSet<GroupId>,
     /// The mark of the latest effects.
     pub(crate) mark: u64,
+    /// The mark that they had when this group took them over.
+    inherited_mark: u64,
     time: ClusterTime,
     batches: u64,
     last_batches: BTreeMap<ProposerId, LastBatch>,
@@ -76,12 +78,13 @@ impl Machine {
     /// Makes these tables those of a new group.
     pub(crate) fn found(&mut self, group: &Group) {
         // Pages may have had later writes, which are lost. So the numbers skip those, and differ from a rival's.
-        let first = group.generation << 52 | (group.id.0 & 0xfff) << 40;
+        let first = group.generation << 52 | (group.id.0 & 0xfff) << MARK_COUNTER_BITS;
         self.rows.writes = self.rows.writes.max(first);
         let Facts { origin, commits, restored_at, mark, time, .. } = self.facts;
         let origin = if commits == 0 { group.id } else { origin };
-        self.facts =
-            Facts { origin, commits, restored_at, mark: mark.max(first), time, ..Facts::default() };
+        self.facts = Facts { origin, commits, restored_at, time, ..Facts::default() };
+        self.facts.inherited_mark = mark;
+        self.facts.mark = mark.max(first);
     }
 
     /// Applies an entry of the log. Adds the keys that it changes to `touches`.
@@ -160,6 +163,11 @@ impl Machine {
 
     pub(crate) fn facts(&self) -> &Facts {
         &self.facts
+    }
+
+    pub(crate) fn ancestry(&self) -> Ancestry {
+        let Facts { origin, mark, inherited_mark, .. } = self.facts;
+        Ancestry { origin, inherited: inherited_mark, era: mark >> MARK_COUNTER_BITS }
     }
 
     /// Returns the effects whose marks follow `mark`.

@@ -133,8 +133,13 @@ fn judge(survey: &Survey<'_>, own: &Standing) -> Option<Step> {
     }
     let rival = rivals().max_by_key(|rival| rival.weight())?;
     // The judge loses a tie, because the rival may have opened since its status.
-    let (winner, loser) = if rival.weight() >= own.weight() { (rival, own) } else { (own, rival) };
-    Some(Step::Judge { winner: winner.group.id, loser: loser.group.id })
+    if own.weight() > rival.weight() {
+        return Some(Step::Judge { winner: own.group.id, loser: rival.group.id });
+    }
+    // Tables that are in use do not end for ones that may never work again. An operator chooses, by a recovery.
+    let works = rivals().any(|other| other.group == rival.group && other.leads);
+    (works || own.commits == 0)
+        .then_some(Step::Judge { winner: rival.group.id, loser: own.group.id })
 }
 
 /// How the nodes that are left would go on after the loss of a majority.
@@ -148,10 +153,12 @@ pub struct Recovery {
     pub lost: BTreeSet<VoterId>,
     /// True if those are a majority, so that they alone may have had an answered write.
     pub may_lose_writes: bool,
+    /// The most commits that a node has in other tables, which are then set aside.
+    pub rival_commits: u64,
 }
 
-/// Plans a recovery. Returns `None` if a majority of the group that judges answers, or no group has ever been known.
-/// Without that majority no verdict can come, even if a rival works.
+/// Plans a recovery. Returns `None` if a majority of each group answers, or no group has ever been known. Otherwise a verdict
+/// may never come, even if one of them works.
 pub fn plan_recovery(survey: &Survey<'_>) -> Option<Recovery> {
     let absent = |of: &Standing| -> BTreeSet<VoterId> {
         let members = survey.standings().filter(|(_, other)| other.group == of.group);
@@ -159,22 +166,36 @@ pub fn plan_recovery(survey: &Survey<'_>) -> Option<Recovery> {
         of.voters.difference(&present).copied().collect()
     };
     let Some(best) = survey.best() else {
-        let (source, lost) = (survey.node, BTreeSet::new());
-        let recovery = Recovery { source, generation: 1, lost, may_lose_writes: true };
+        let recovery = Recovery {
+            source: survey.node,
+            generation: 1,
+            lost: BTreeSet::new(),
+            may_lose_writes: true,
+            rival_commits: 0,
+        };
         return (!survey.ended().is_empty()).then_some(recovery);
     };
     let members = |group| survey.standings().filter(move |(_, member)| member.group == group);
     let longest_of = |group| members(group).max_by_key(|(_, member)| member.last_entry);
-    let groups = survey.standings().map(|(_, standing)| standing.group);
-    let judging = groups.min_by_key(|group| (Reverse(group.generation), group.id))?;
-    let (_, judge) = longest_of(judging)?;
-    let has_leader = members(judging).any(|(_, member)| member.leads);
-    if has_leader || judge.voters.len() - absent(judge).len() >= majority_of(judge.voters.len()) {
+    let can_work = |group| {
+        let has_majority =
+            |of: &Standing| of.voters.len() - absent(of).len() >= majority_of(of.voters.len());
+        members(group).any(|(_, member)| member.leads)
+            || longest_of(group).is_some_and(|(_, longest)| has_majority(longest))
+    };
+    let latest = || {
+        let standings = survey.standings().map(|(_, standing)| standing);
+        standings.filter(|standing| standing.group.generation == best.group.generation)
+    };
+    if latest().all(|standing| can_work(standing.group)) {
         return None;
     }
     let (source, longest) = longest_of(best.group)?;
     let lost = absent(longest);
     let majority = majority_of(longest.voters.len());
     let may_lose_writes = lost.len() >= majority || longest.voters.is_empty();
-    Some(Recovery { source, generation: best.group.generation + 1, lost, may_lose_writes })
+    let rivals = latest().filter(|standing| standing.group != best.group);
+    let rival_commits = rivals.map(|rival| rival.commits).max().unwrap_or(0);
+    let generation = best.group.generation + 1;
+    Some(Recovery { source, generation, lost, may_lose_writes, rival_commits })
 }

@@ -8,6 +8,8 @@
 
 use std::{borrow::Cow, str::FromStr};
 
+#[cfg(feature = "tables")]
+use crate::proto::tables::EffectId;
 use crate::{
     id::{Cause, Epoch, MessageId, NodeId, PushKey},
     proto::{Attributes, pushing::runner::Runner},
@@ -51,13 +53,16 @@ pub(in crate::proto) enum OwnKey {
     Gap,
     /// The message was scheduled.
     Timer,
+    /// The message is an effect of a commit to the tables.
+    Effect,
 }
 
 impl OwnKey {
     /// Returns the kind of a message's key, if it is a node's own.
     pub(in crate::proto) fn of(cause: &Cause) -> Option<Self> {
         let PushKey::Named(name) = cause.published_key()? else { return None };
-        [Self::Gap, Self::Timer].into_iter().find(|kind| name.starts_with(kind.prefix()))
+        let kinds = [Self::Gap, Self::Timer, Self::Effect];
+        kinds.into_iter().find(|kind| name.starts_with(kind.prefix()))
     }
 
     /// Returns the cause of the gap `id`.
@@ -70,6 +75,19 @@ impl OwnKey {
         Self::Timer.cause(&format!("{accepted} {turn}"))
     }
 
+    /// Returns the cause of the message of an effect.
+    #[cfg(feature = "tables")]
+    pub(in crate::proto) fn effect(id: EffectId) -> Cause {
+        Self::Effect.cause(&id.to_string())
+    }
+
+    /// Returns the effect that a cause names, if it names one.
+    #[cfg(feature = "tables")]
+    pub(in crate::proto) fn effect_in(cause: &Cause) -> Option<EffectId> {
+        let PushKey::Named(name) = cause.published_key()? else { return None };
+        name.strip_prefix(Self::Effect.prefix())?.parse().ok()
+    }
+
     fn cause(self, id: &str) -> Cause {
         Cause::published(PushKey::Named([self.prefix(), id].concat().into()))
     }
@@ -78,6 +96,7 @@ impl OwnKey {
         match self {
             Self::Gap => "exosphere-gap:",
             Self::Timer => "schedule ",
+            Self::Effect => "exosphere-tx:",
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Tables, as handlers, jobs and clients use them. `tests/external/histories` mixes them with faults.
 
+mod events;
 mod nodes;
 mod voters;
 

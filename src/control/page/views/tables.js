@@ -8,7 +8,7 @@ import { act, badge, figure, head, nodeLink, panel, poll, showOnce, table } from
 
 /** @typedef {{ node: string, address: string, is_voter: boolean, is_leader: boolean, has_store: boolean, lag: number | null }} Member */
 /** @typedef {{ obstacle: string | null, generation: number, commits: number, tables: number, keys: number, bytes: number, members: Member[] }} Report */
-/** @typedef {{ source: string, commits: number, must_stay_off: string[], may_lose_writes: boolean }} Plan */
+/** @typedef {{ source: string, commits: number, must_stay_off: string[], may_lose_writes: boolean, rival_commits: number }} Plan */
 
 /** @type {(member: Member) => string} */
 const roleOf = (member) => (member.is_leader ? "leader" : member.is_voter ? "voter" : "learner");
@@ -97,7 +97,9 @@ function recover(plan, then) {
       says: [
         `The tables go on from the node at ${plan.source}, which has ${plural(plan.commits, "commit")}. All missing members are dismissed.`,
         plan.must_stay_off.length === 0 ? null : lost,
-        plan.may_lose_writes ? "Answered writes may be lost, because only the lost voters may have them." : "No answered write is lost.",
+        plan.rival_commits === 0 ? null : `Other nodes have different tables, with ${plural(plan.rival_commits, "commit")}. Those stop, and are set aside into files.`,
+        plan.may_lose_writes ? "Answered writes may be lost, because only the lost voters may have them." : null,
+        plan.may_lose_writes || plan.rival_commits > 0 ? null : "No answered write is lost.",
       ],
       action: "Recover the tables",
       done: "The tables are recovered",

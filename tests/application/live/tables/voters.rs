@@ -273,6 +273,34 @@ fn an_old_disk_with_more_commits_does_not_replace_restored_tables() {
 }
 
 #[test]
+fn an_old_disk_without_its_majority_stops_no_tables_until_a_recovery_chooses_it() {
+    for seed in 1..=4 {
+        let cluster = Cluster::builder(seed).mount(app()).start().unwrap();
+        cluster.run(async {
+            for _ in 0..10 {
+                count(&cluster.handle(2)).await.unwrap();
+            }
+            (0..3).for_each(|node| cluster.crash(node));
+            for node in 0..2 {
+                cluster.table_disk(node).set_files(BTreeMap::new());
+                cluster.restart(node);
+            }
+            count(&cluster.handle(0)).await.unwrap();
+            cluster.restart(2);
+            sleep(15 * SECOND).await;
+            assert_eq!(count(&cluster.handle(0)).await.unwrap(), 2);
+            let refused = count(&cluster.handle(2)).await.unwrap_err().to_string();
+            assert!(refused.contains("other tables") && refused.contains("recover"), "{refused}");
+
+            let recovery = cluster.recover_tables(0).await.unwrap();
+            assert_eq!(recovery.rival_commits, 2);
+            assert_eq!(count(&cluster.handle(0)).await.unwrap(), 11);
+        });
+        assert!(set_aside(&cluster, 0).unwrap().contains(r#""key":"order","value":2"#));
+    }
+}
+
+#[test]
 fn a_backup_without_a_majority_names_the_recovery() {
     let cluster = start(3);
     cluster.run(async {
