@@ -70,7 +70,6 @@ pub(super) enum HandlerKind {
     ForReaders,
     Query,
     /// A transaction on tables, for writers.
-    #[cfg_attr(not(feature = "tables"), expect(dead_code, reason = "there are no tables"))]
     Transaction,
 }
 
