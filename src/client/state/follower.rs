@@ -51,6 +51,9 @@ pub(super) struct Follower<S, C> {
     /// The client's own changes by their numbers.
     own_changes: BTreeMap<u64, OwnChange<C>>,
     own_change_count: u64,
+    /// How many states of a map have been received, and how many of them `confirmed` has had.
+    received_entries: u64,
+    accepted_entries: u64,
     lateness: Lateness,
     load: Load,
     /// Why the running load keeps failing.
@@ -68,6 +71,8 @@ struct OwnChange<C> {
     version: Option<u64>,
     /// Until then, that version does not count as missing.
     expected_by: Option<Instant>,
+    /// How many states of a map came before its answer. What it has written is in one of those.
+    entries_before: u64,
 }
 
 /// What a follower receives: a change, the result of a load, or a reason to load again.
@@ -160,6 +165,8 @@ impl<S: Clone, C> Follower<S, C> {
             highest_version: version,
             own_changes: BTreeMap::new(),
             own_change_count: 0,
+            received_entries: 0,
+            accepted_entries: 0,
             lateness: Lateness::default(),
             load: Load::NotNeeded,
             load_error: None,
@@ -180,7 +187,7 @@ impl<S: Clone, C> Follower<S, C> {
     /// Adds a change of this client to the shown state, and returns its number.
     pub(super) fn add_own_change(&mut self, change: C) -> u64 {
         self.own_change_count += 1;
-        let own = OwnChange { change, version: None, expected_by: None };
+        let own = OwnChange { change, version: None, expected_by: None, entries_before: 0 };
         self.own_changes.insert(self.own_change_count, own);
         self.own_change_count
     }
@@ -191,6 +198,7 @@ impl<S: Clone, C> Follower<S, C> {
         let version = version.unwrap_or(0); // Every state has reached version 0, so the change is dropped below.
         if let Some(own) = self.own_changes.get_mut(&number).filter(|own| own.version.is_none()) {
             own.version = Some(version);
+            own.entries_before = self.received_entries;
             own.expected_by = Some(self.lateness.expected_by(now));
         }
         self.handle_timeout(now);
@@ -205,6 +213,7 @@ impl<S: Clone, C> Follower<S, C> {
         } else {
             ANSWER_WITHIN
         };
+        self.received_entries += u64::from(matches!(received, ReceivedChange::Entries(_)));
         self.queue.push_back((received, now + wait, self.own_change_count));
         self.handle_timeout(now);
     }
@@ -243,7 +252,7 @@ impl<S: Clone, C> Follower<S, C> {
         self.own_changes.retain(|_, own| {
             own.version.is_none_or(|version| {
                 let may_come = own.expected_by.is_some() || version <= self.highest_version;
-                self.version < version && may_come
+                self.version < version && may_come || self.accepted_entries < own.entries_before
             })
         });
         self.older_rows_wanted = self.older_rows_wanted.min(self.window.room(&self.confirmed));
@@ -387,6 +396,7 @@ impl<S: Clone, C> Follower<S, C> {
             }
             (ReceivedChange::Entries(state), _) => {
                 self.confirmed = state;
+                self.accepted_entries += 1;
                 self.edits += 1;
             }
             (ReceivedChange::NoPage, _) => {

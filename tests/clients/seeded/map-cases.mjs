@@ -50,6 +50,24 @@ export const MAP_CASES = {
     assert.deepEqual([[...shown], table.loads], [[0, 20_000], 1]);
   },
 
+  async "quick changes of a table are never taken back for a moment"({ open, clock, cluster }) {
+    const shown = [];
+    let claps = 0;
+    cluster.isApp = true;
+    cluster.board.load = () => JSON.stringify({ version: 0, state: { claps }, orders: { claps: orderOf(0) }, floor: orderOf(0) });
+    cluster.board.change = () => {
+      claps += 1;
+      cluster.publish(BOARD, JSON.stringify(["map:set", { key: "claps", value: claps, order: orderOf(claps) }]));
+      return { message: "null" };
+    };
+    const reducers = { add: (state) => ({ claps: state.claps + 1 }) };
+    const room = (await open()).client.follow(BOARD, reducers, { onChange: ({ state }) => void shown.push(state?.claps ?? 0) });
+    await clock.pass(1000);
+    for (let count = 0; count < 8; count++) void room.change("add", `clap ${count}`);
+    await clock.pass(5000);
+    assert.deepEqual([shown, claps, room.state], [shown.toSorted(), 8, { claps: 8 }]);
+  },
+
   async "a repeated write does not end a later transaction"(world) {
     const { copy, write } = await followTable(world);
     write("a", 1);

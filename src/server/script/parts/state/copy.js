@@ -28,8 +28,8 @@ export const WINDOW_ROWS = 5000;
 /**
  * @typedef {{ version: number, state?: any, cursor?: string, start?: number, orders?: Record<string, string>, floor?: string }} Loaded The result of a load. `state` is missing if the client already had this version. Only a map or a table has `orders`, and only a table has `floor`.
  * @typedef {{ version: number, confirmed: any, window: RowWindow, isVersioned: boolean }} SavedCopy
- * @typedef {{ change: any, text: string, number: number, version?: number, expectedBy?: number, wasTried?: boolean }} OwnChange It has a version once it is answered,
- * and was tried once its reducer has run. While it has `expectedBy`, its version causes no load.
+ * @typedef {{ change: any, text: string, number: number, version?: number, expectedBy?: number, wasTried?: boolean, entriesBefore?: number }} OwnChange It has a version once it is answered,
+ * and was tried once its reducer has run. While it has `expectedBy`, its version causes no load. `entriesBefore` counts the states of a map that came before its answer.
  * @typedef {object} Load
  * @property {number | "none"} known The version for which the node may leave the state out.
  * @property {string} rows
@@ -104,6 +104,8 @@ export class StateCopy {
   #ahead = new Map();
   /** @type {{ accept: () => void, until: number, ownCount: number }[]} The messages and loads that wait for the answers to the page's own changes. */
   #arrivals = [];
+  /** How many states of a map have arrived, and how many of them `confirmed` has had. */
+  #entries = { arrived: 0, accepted: 0 };
   #apply;
   #rows;
 
@@ -173,6 +175,7 @@ export class StateCopy {
     this.own.push(own);
     return (version) => {
       own.version = version;
+      own.entriesBefore = this.#entries.arrived;
       if (this.#hasBeenLate) own.expectedBy = now() + LATE_CHANGE_MS;
       else this.#highestVersion = Math.max(this.#highestVersion, version);
       if (version >= 0 && version < before) this.#reset();
@@ -202,7 +205,11 @@ export class StateCopy {
 
   /** @param {Record<string, any>} entries The new state of a map, which has no versions. */
   handleEntries(entries) {
-    this.#queueArrival(OWN_ANSWER_MS, () => (this.confirmed = entries));
+    this.#entries.arrived += 1;
+    this.#queueArrival(OWN_ANSWER_MS, () => {
+      this.confirmed = entries;
+      this.#entries.accepted += 1;
+    });
   }
 
   handleGap() {
@@ -321,9 +328,10 @@ export class StateCopy {
         this.#highestVersion = Math.max(this.#highestVersion, own.version);
       }
     }
-    this.own = this.own.filter(({ version, expectedBy }) => {
-      const mayCome = expectedBy !== undefined || version <= this.#highestVersion;
-      return version === undefined || (this.version < version && mayCome);
+    this.own = this.own.filter(({ version, expectedBy, entriesBefore }) => {
+      // What the change has written to a map may still wait for the answers to later changes.
+      if (version === undefined || this.#entries.accepted < entriesBefore) return true;
+      return this.version < version && (expectedBy !== undefined || version <= this.#highestVersion);
     });
   }
 
