@@ -13,6 +13,9 @@ use serde_json::{Map, Value};
 /// The names of an object's fields.
 type Shape = BTreeSet<String>;
 
+/// A stored field that a type does not write: what that type writes of its object, and its name.
+type Extra = (Shape, String);
+
 /// The name of a field that a change might erase.
 #[derive(Debug, Eq, PartialEq)]
 pub(crate) struct AtRisk(pub(crate) String);
@@ -50,7 +53,7 @@ impl UnknownFields {
         {
             let mut merged = new.clone();
             self.merge(&stored, &known, &mut merged)?;
-            if known_of::<T>(&merged).is_some_and(|read| read == new) {
+            if known_of::<T>(&merged).is_some_and(|read| sorted(read) == sorted(new)) {
                 value = merged.to_string().into();
             } else {
                 self.note_left(&stored, &known)?;
@@ -87,7 +90,7 @@ impl UnknownFields {
                 Ok(())
             }
             (Value::Array(stored), Value::Array(known), Value::Array(new))
-                if stored.len() == known.len() =>
+                if have_same_order(stored, known) =>
             {
                 self.merge_items(stored, known, new)
             }
@@ -181,31 +184,43 @@ fn partly_known<T: DeserializeOwned + Serialize>(json: &[u8]) -> Option<(Value, 
     if known == json {
         return None;
     }
-    let (mut stored, known) = (parse(json)?, parse(&known)?);
-    let mut names = BTreeSet::new();
-    retain_extras(&mut stored, &known, &mut |name| {
-        names.insert(name.to_owned());
-        true
+    let (whole, known) = (parse(json)?, parse(&known)?);
+    let mut stored = whole.clone();
+    let mut verdicts = BTreeMap::new();
+    retain_extras(&mut stored, &known, &mut |extra, _| {
+        *verdicts.entry(extra).or_insert_with_key(|extra| is_ignored::<T>(&whole, &known, extra))
     });
-    let mut has_unknown = false;
-    for name in names {
-        let mut without = stored.clone();
-        retain_extras(&mut without, &known, &mut |other| other != name);
-        if known_of::<T>(&without).is_some_and(|read| read == known) {
-            has_unknown = true;
-        } else {
-            stored = without; // It was read under another name.
-        }
-    }
-    has_unknown.then_some((stored, known))
+    verdicts.into_values().any(|is_ignored| is_ignored).then_some((stored, known))
+}
+
+/// Returns whether a `T` takes anything for a field that it does not write. Otherwise it reads that field, perhaps under
+/// another name.
+fn is_ignored<T: DeserializeOwned>(stored: &Value, known: &Value, extra: &Extra) -> bool {
+    // Only a type that accepts any JSON takes both.
+    [Value::Bool(true), Value::Array(Vec::new())].into_iter().all(|probe| {
+        let mut probed = stored.clone();
+        retain_extras(&mut probed, known, &mut |other, field| {
+            if other == *extra {
+                field.clone_from(&probe);
+            }
+            true
+        });
+        serde_json::from_str::<T>(&probed.to_string()).is_ok()
+    })
 }
 
 /// Of the fields that `known` lacks, keeps in `stored` those that `keeps` wants.
-fn retain_extras(stored: &mut Value, known: &Value, keeps: &mut impl FnMut(&str) -> bool) {
+fn retain_extras(
+    stored: &mut Value,
+    known: &Value,
+    keeps: &mut impl FnMut(Extra, &mut Value) -> bool,
+) {
     match (stored, known) {
         (Value::Object(stored), Value::Object(known)) => stored.retain(|name, field| {
-            let Some(known) = known.get(name) else { return keeps(name) };
-            retain_extras(field, known, keeps);
+            let Some(known_field) = known.get(name) else {
+                return keeps((known.keys().cloned().collect(), name.clone()), field);
+            };
+            retain_extras(field, known_field, keeps);
             true
         }),
         (Value::Array(stored), Value::Array(known)) if stored.len() == known.len() => {
@@ -214,6 +229,31 @@ fn retain_extras(stored: &mut Value, known: &Value, keeps: &mut impl FnMut(&str)
             }
         }
         _ => {}
+    }
+}
+
+/// Returns whether each stored item may be the known one at its place. A set changes their order.
+fn have_same_order(stored: &[Value], known: &[Value]) -> bool {
+    let agrees = |(stored, known): (&Value, &Value)| {
+        let fields = known.as_object().into_iter().flatten();
+        let mut plain = fields.filter(|(_, field)| !field.is_array() && !field.is_object());
+        plain.all(|(name, field)| stored.get(name).is_none_or(|other| other == field))
+    };
+    stored.len() == known.len() && stored.iter().zip(known).all(agrees)
+}
+
+/// Sorts all lists of a value, because a set is written in any order.
+fn sorted(value: Value) -> Value {
+    match value {
+        Value::Array(items) => {
+            let mut items = Vec::from_iter(items.into_iter().map(sorted));
+            items.sort_by_cached_key(Value::to_string);
+            items.into()
+        }
+        Value::Object(fields) => {
+            fields.into_iter().map(|(name, field)| (name, sorted(field))).collect()
+        }
+        plain => plain,
     }
 }
 

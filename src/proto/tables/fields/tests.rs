@@ -1,5 +1,7 @@
 //! What an old release does to the values of a new one.
 
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use serde::Deserialize;
 use serde_json::json;
 
@@ -85,4 +87,59 @@ fn a_field_that_was_read_under_another_name_is_not_kept() {
 
     let stored = json!({"lines": [{"old_dish": "soup"}]});
     assert_eq!(set(&stored, &["tea"]), Ok(json!({"lines": [{"dish": "tea"}]})));
+}
+
+/// Reads a value as a `T`, changes it, and returns what is stored then.
+fn edit<T: DeserializeOwned + Serialize>(
+    stored: &Value,
+    change: impl Fn(&mut T),
+) -> Result<Value, AtRisk> {
+    let mut value = T::deserialize(stored).unwrap();
+    change(&mut value);
+    let new = serde_json::to_vec(&value).unwrap();
+    let value = UnknownFields::default().handle_set::<T>(Some(stored.to_string().into()), &new)?;
+    Ok(parse(&value).unwrap())
+}
+
+#[test]
+fn a_type_keeps_unknown_fields_although_it_never_writes_the_same_twice() {
+    static CLOCK: AtomicU32 = AtomicU32::new(0);
+    fn tick() -> u32 {
+        CLOCK.fetch_add(1, Ordering::Relaxed)
+    }
+    fn rotate<S: serde::Serializer>(tags: &[u32], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(tags.iter().cycle().skip(tick() as usize).take(tags.len()))
+    }
+    #[derive(Deserialize, Serialize)]
+    struct Tagged {
+        #[serde(serialize_with = "rotate")]
+        tags: Vec<u32>,
+        #[serde(default = "tick")]
+        since: u32,
+    }
+    let stored = json!({"tags": [1, 2, 3, 4, 5, 6, 7], "tip": 5});
+    assert_eq!(edit(&stored, |it: &mut Tagged| it.tags.push(8)).unwrap()["tip"], 5);
+}
+
+#[test]
+fn a_field_that_is_read_and_not_written_is_not_kept() {
+    #[derive(Deserialize, Serialize)]
+    struct Card {
+        #[serde(default, skip_serializing)]
+        euros: u32,
+        cents: u32,
+    }
+    let stored = json!({"euros": 10, "cents": 0, "tip": 5});
+    let migrated = edit(&stored, |card: &mut Card| card.cents += 100 * card.euros);
+    assert_eq!(migrated, Ok(json!({"cents": 1_000, "tip": 5})));
+}
+
+#[test]
+fn the_items_of_a_set_do_not_swap_their_fields() {
+    #[derive(Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+    struct Dish {
+        name: String,
+    }
+    let stored = json!([{"name": "tea", "hot": 1}, {"name": "soup", "hot": 2}]);
+    assert_eq!(edit(&stored, |_: &mut BTreeSet<Dish>| {}), at_risk("hot"));
 }
