@@ -127,11 +127,13 @@ struct Current {
     obstacle: Option<Arc<str>>,
     /// True if there has been an obstacle for long.
     is_stuck: bool,
+    /// True if a peer has other tables, which would replace those of this node.
+    is_outweighed: bool,
 }
 
 impl Current {
     fn without_member(obstacle: Arc<str>) -> Self {
-        Self { member: None, obstacle: Some(obstacle), is_stuck: false }
+        Self { member: None, obstacle: Some(obstacle), is_stuck: false, is_outweighed: false }
     }
 }
 
@@ -218,6 +220,11 @@ impl Tables {
     /// Returns whether this node or a peer has used tables.
     pub(crate) fn is_started(&self) -> bool {
         self.started.is_completed()
+    }
+
+    /// Returns why this node's tables may not be the right ones, if a peer has others.
+    pub(crate) fn doubt(&self) -> Option<&'static str> {
+        self.current.get().is_outweighed.then_some(outlook::OUTWEIGHED)
     }
 
     pub(crate) fn limits(&self) -> TableLimits {

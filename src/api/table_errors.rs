@@ -187,6 +187,11 @@ impl From<Stuck> for TransactError {
 #[derive(Error)]
 #[non_exhaustive]
 pub enum BackupError {
+    /// The cluster has no tables and no maps, as after all its stores were replaced. An earlier backup is unchanged.
+    #[error(
+        "there is nothing to back up: if the cluster has had data, start a node that has it, or restore"
+    )]
+    Empty,
     /// The file cannot be read or written. An earlier backup of that name is unchanged, and so is the cluster.
     #[error("cannot use the file {}", path.display())]
     File {

@@ -47,6 +47,9 @@ const ANSWERS_SHOULD_COVER: Duration = Duration::from_hours(1);
 
 pub(super) const STARTING: &str = "this node is opening its tables, or looking for the other nodes";
 
+pub(super) const OUTWEIGHED: &str = "another node has different tables, which would replace these, but lacks their \
+    majority: start its voters, or run `exosphere recover`, which first says which tables would stay";
+
 #[derive(Default)]
 pub(super) struct Outlook {
     /// True once the node has been ready. Only a failure of its disk undoes that.
@@ -191,8 +194,11 @@ fn leader_in<'a>(member: &Member, survey: &Survey<'a>) -> Option<(NodeId, &'a St
 
 fn obstacle_of_member(tables: &Tables, member: &Member, survey: &Survey<'_>) -> Option<Obstacle> {
     let (is_open, outbox_bytes) = member.copy.read(|it| (it.facts().is_open, it.outbox_bytes()));
+    let is_empty = survey.own.standing.as_ref().is_some_and(|own| own.commits == 0);
     let why = if leader_in(member, survey).is_none() {
         return Some((NO_MAJORITY, no_majority(tables, member, survey)));
+    } else if is_empty && survey.is_outweighed() {
+        OUTWEIGHED
     } else if !is_open {
         "this node is catching up with the tables, or they wait for `min_nodes` members"
     } else if outbox_bytes > MAX_OUTBOX_BYTES {

@@ -16,12 +16,12 @@ use tokio::time::{sleep, timeout};
 use super::{member::Member, signal::Signal};
 use crate::{
     hub::{Hub, Incident},
-    id::TopicName,
+    id::{Principal, TopicName},
     message::Message,
     proto::{
         Core, Impediment, Reach, Refused,
-        tables::{Effect, EffectId, GroupId, Machine, Rows},
-        wire::maps::Checksum,
+        tables::{Effect, EffectId, GroupId, Machine},
+        wire::{channels::USERS, maps::Checksum},
     },
 };
 
@@ -121,14 +121,27 @@ fn publish(hub: &Hub, first: EffectId, effects: &[Effect], is_last: bool) -> Res
     let warn = |topic: &str, why: &dyn std::fmt::Display| {
         hub.warnings().note(Incident::RelayRefused, topic, why);
     };
-    let prepared = effects.iter().zip(first.place..).filter_map(|(effect, place)| {
-        let topic = TopicName::parse_any(effect.topic())?;
-        let message = prepare(hub, &topic, effect).inspect_err(|why| warn(&topic, why)).ok()?;
-        Some((topic, EffectId { place, ..first }, message))
-    });
-    let prepared = Vec::from_iter(prepared);
+    let mut prepared = Vec::new();
+    let mut rechecks = Vec::new();
+    for (effect, place) in effects.iter().zip(first.place..) {
+        let id = EffectId { place, ..first };
+        match (effect, effect.topic().and_then(TopicName::parse_any)) {
+            (_, Some(topic)) => match prepare(hub, &topic, effect) {
+                Ok(message) => prepared.push((topic, id, message)),
+                Err(why) => warn(&topic, &why),
+            },
+            (Effect::Recheck { user }, _) => rechecks.extend(Principal::new(user).ok()),
+            (Effect::Restored, _) => {
+                prepared.extend(open_channels(hub).into_iter().map(|topic| (topic, id, None)));
+            }
+            _ => {}
+        }
+    }
     let mut refused = Vec::new();
     let done = hub.with(|core, now| {
+        for user in rechecks {
+            core.recheck(&user, now)?;
+        }
         for (topic, id, message) in prepared {
             match core.relay_from_tables(&topic, id, message, now) {
                 Err(Refused::Leaving) => return Err(Refused::Leaving),
@@ -159,11 +172,19 @@ fn prepare(hub: &Hub, topic: &TopicName, effect: &Effect) -> Result<Option<Messa
     }
 }
 
-/// Gives the clients of these tables a gap, because other tables have replaced them.
-pub(super) fn raise_gaps(hub: &Hub, rows: &Rows, era: u64) {
+/// Returns the topics of the channels and users that are in use. Any of them may have had events of transactions.
+fn open_channels(hub: &Hub) -> Vec<TopicName> {
+    let names =
+        |core: &Core| Vec::from_iter(core.replica().topics().iter().map(|(_, it)| it.name.clone()));
+    let mut topics = hub.read(names);
+    topics.retain(|topic| topic.starts_with(USERS) || hub.gate().channels.covers(topic));
+    topics
+}
+
+/// Gives the clients of all channels a gap, because commits that they may have heard of are undone.
+pub(super) fn raise_gaps(hub: &Hub, era: u64) {
     let id = EffectId { origin: GroupId(era), mark: 0, place: 0 };
-    let followed = rows.listed_tables().filter(|(_, table)| table.is_followed());
-    for topic in followed.filter_map(|(name, _)| TopicName::parse_any(name)) {
+    for topic in open_channels(hub) {
         // A topic that takes no gap has no readers.
         let _ = hub.with(|core, now| core.relay_from_tables(&topic, id, None, now));
     }
@@ -192,7 +213,7 @@ pub(super) fn settled_checksum(member: &Member, table: &str) -> Option<Checksum>
         let mut unpublished = machine.effects_after(in_journal).flat_map(|(_, it)| it.iter());
         let is_settled = machine.facts().is_open
             && machine.facts().mark >= in_journal
-            && !unpublished.any(|effect| effect.topic() == table);
+            && !unpublished.any(|effect| effect.topic() == Some(table));
         is_settled.then(|| machine.rows().table(table).map(|it| it.checksum()).unwrap_or_default())
     })
 }

@@ -185,7 +185,8 @@ impl Steward {
         self.shared.status.try_change(|last| std::mem::replace(last, own.clone()) != own);
         let member = self.member.clone();
         let obstacle = self.outlook.update(&self.tables, member.as_deref(), &survey, has_surveyed);
-        self.tables.current.set(Current { member, obstacle, is_stuck: self.outlook.is_stuck() });
+        let (is_stuck, is_outweighed) = (self.outlook.is_stuck(), survey.is_outweighed());
+        self.tables.current.set(Current { member, obstacle, is_stuck, is_outweighed });
         Ok(())
     }
 
@@ -325,7 +326,7 @@ impl Steward {
             machine = member.stop_and_apply_all().await.machine;
         }
         if plan.may_lose_writes {
-            relay::raise_gaps(self.tables.hub(), machine.rows(), self.shared.scope.roll());
+            relay::raise_gaps(self.tables.hub(), self.shared.scope.roll());
         }
         self.found(plan.generation, predecessor, machine)
             .await
@@ -335,7 +336,7 @@ impl Steward {
 
     async fn set_aside(&mut self, member: &Member, Image { machine, .. }: Image) -> io::Result<()> {
         let (era, commits) = (member.enrollment.era, machine.facts().commits);
-        relay::raise_gaps(self.tables.hub(), machine.rows(), era);
+        relay::raise_gaps(self.tables.hub(), era);
         let writing = move |disk: &Disk| files::set_aside(disk, machine.rows(), era, commits);
         if self.on_disk(writing).await?.is_none() {
             warn!(

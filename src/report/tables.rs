@@ -56,7 +56,7 @@ pub struct RecoveryReport {
     pub commits: u64,
     /// The addresses of the lost voters. If enough of them run and reach each other, they take writes that are lost later.
     pub must_stay_off: Vec<String>,
-    /// True if only the lost voters may have had a write that was answered.
+    /// True if only the lost voters may have had a write that was answered. Nobody here knows of a recovery among those.
     pub may_lose_writes: bool,
     /// If running nodes have other tables, how many commits those have. They stop, and are set aside into files.
     pub rival_commits: u64,

@@ -30,13 +30,13 @@ use crate::{
     calls::Routes,
     hub::{Call, Denial, Gate, Hub, Requester, UserKeys, member_facts},
     id::{NodeId, TopicName},
+    message::Message,
     proto::{Announcement, CallError, CoreLimits, Member, MemberRules, Roster},
     server::{self, ConnectPolicy, Responder, Server, service::NodeService},
 };
 #[cfg(feature = "socketio")]
 use crate::{
     hub::Emitted,
-    message::Message,
     server::socketio::{Endpoint, Settings},
     socketio::SocketIo,
 };
@@ -373,6 +373,10 @@ impl CrashingHandler {
     }
 }
 
+#[deny(
+    clippy::missing_trait_methods,
+    reason = "a default would hide the method of the wrapped handler"
+)]
 impl AnyHandler for CrashingHandler {
     #[cfg(feature = "socketio")]
     fn knows_events(&self) -> bool {
@@ -390,6 +394,14 @@ impl AnyHandler for CrashingHandler {
 
     fn call_counts(&self) -> Vec<CallCount> {
         self.handler.call_counts()
+    }
+
+    fn answer_again<'a>(
+        &'a self,
+        session: &'a Session,
+        message: &'a Message,
+    ) -> Pin<Box<dyn Future<Output = Option<Result<(), CallError>>> + Send + 'a>> {
+        Box::pin(self.until_crash(self.handler.answer_again(session, message)))
     }
 
     fn has_guard(&self) -> bool {

@@ -94,7 +94,7 @@ fn consequences(plan: &Value) -> String {
     if plan["may_lose_writes"] == true {
         output += "answered writes may be lost, because only the lost voters may have them\n";
     } else if rival_commits == 0 {
-        output += "no answered write is lost\n";
+        output += "no answered write is lost, unless a lost machine was itself recovered, and went on alone\n";
     }
     output
 }
@@ -147,7 +147,11 @@ fn copy_complete(download: impl BufRead, file: &mut impl Write) -> io::Result<u6
 
 /// Formats the result of a backup.
 pub(crate) fn saved(result: &Value) -> String {
-    format!("wrote the tables and maps to {}\n", text(&result["file"]))
+    format!(
+        "wrote {} entries to {}, counting timers and kept answers\n",
+        text(&result["entries"]),
+        text(&result["file"])
+    )
 }
 
 /// Uploads a backup, once that is confirmed.

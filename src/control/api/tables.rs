@@ -83,7 +83,7 @@ async fn recover(operator: Operator) -> Result<Json<RecoveryReport>, Problem> {
 
 /// Returns a backup of all tables and maps, with a line of JSON for each entry.
 ///
-/// The backup is complete only if its last line is `{"entries":N}`.
+/// The backup is complete only if its last line is `{"entries":N}`. The status is 409 if there is nothing to back up.
 #[utoipa::path(post, path = "/api/v1/backup", tag = "tables",
     responses((status = 200, body = String, content_type = "application/x-ndjson")))]
 async fn backup(
@@ -210,6 +210,7 @@ fn shutting_down() -> Problem {
 impl From<BackupError> for Problem {
     fn from(error: BackupError) -> Self {
         let status = match error {
+            BackupError::Empty => StatusCode::CONFLICT,
             BackupError::Invalid { .. } => StatusCode::BAD_REQUEST,
             _ => StatusCode::SERVICE_UNAVAILABLE,
         };

@@ -100,9 +100,15 @@ impl ClusterHandle {
     /// Returns the tables and maps as they are now.
     pub(crate) async fn take_backup(&self) -> Result<Backup, BackupError> {
         let rows = if self.has_used_tables() { current_rows(self).await? } else { Rows::default() };
+        if let Some(reason) = self.tables().and_then(|tables| tables.doubt()) {
+            return Err(TransactError::NotBegun { reason: reason.to_owned() }.into());
+        }
         let mut maps = Vec::new();
         for name in self.maps("*").await? {
             maps.push((name.clone(), self.any_topic(name).copy_of_map().await?));
+        }
+        if rows.tables().next().is_none() && maps.is_empty() {
+            return Err(BackupError::Empty);
         }
         Ok(Backup { rows, maps })
     }
@@ -237,12 +243,19 @@ impl<'a> Restore<'a> {
     async fn stage(&mut self, mut file: impl AsyncBufRead + Unpin) -> Result<(), BackupError> {
         let mut text = String::new();
         let mut entries = None;
+        let mut has_ended = false;
         for number in 1.. {
             let invalid = |reason: String| BackupError::Invalid { line: number, reason };
             text.clear();
             match (&mut file).take(MAX_LINE_BYTES).read_line(&mut text).await {
+                Ok(0) if has_ended => break,
                 Ok(0) => return Err(invalid("the file ends before its last line".to_owned())),
                 Ok(_) if text.trim().is_empty() => continue,
+                Ok(_) if has_ended => {
+                    return Err(invalid(
+                        "it follows the end of the backup: split the file".to_owned(),
+                    ));
+                }
                 Ok(_) => {}
                 Err(error) => {
                     return Err(invalid(format!("it cannot be read as UTF-8 text: {error}")));
@@ -257,7 +270,10 @@ impl<'a> Restore<'a> {
                 continue;
             };
             match line.entries {
-                Some(expected) if expected == *count => break,
+                Some(expected) if expected == *count => {
+                    has_ended = true;
+                    continue;
+                }
                 Some(expected) => {
                     return Err(invalid(format!("it counts {expected} entries, not {count}")));
                 }

@@ -15,7 +15,7 @@ use super::{Table, topic_named};
 use crate::{
     api::{session::ClusterHandle, table_errors::TableError},
     hub::Hub,
-    id::TopicName,
+    id::{Principal, TopicName},
     message::{JsonError, Message, event::Event},
     proto::{
         ChannelPart, Pattern,
@@ -169,6 +169,14 @@ impl Tx {
         data: T,
     ) -> Result<(), TableError> {
         self.send(self.0.cluster.user(user).topic().name().clone(), event, data)
+    }
+
+    /// [Rechecks](crate::User::recheck) a user after the commit, and before its writes, events and answer reach any client.
+    #[doc(alias = "revoke", alias = "kick")]
+    pub fn recheck(&self, user: impl AsRef<str>) -> Result<(), TableError> {
+        // No client is signed in under a name that is invalid.
+        let Ok(user) = Principal::new(user.as_ref()) else { return self.check_may_write() };
+        self.change(Change::Recheck { user: user.as_str().into() })
     }
 
     /// Sets a timer, which sends an event to a topic this long after the commit. It replaces that topic's timer of this

@@ -69,6 +69,13 @@ impl Effects {
         }
     }
 
+    /// Notes an effect that comes before the writes and events of its transaction.
+    pub(super) fn note_first(&mut self, effect: Effect) {
+        if self.is_on {
+            self.finished.push(effect);
+        }
+    }
+
     /// Ends a transaction. Its events follow its writes, so a page that hears one has the new state of that topic.
     pub(super) fn finish_transaction(&mut self) {
         for (topic, writes) in take(&mut self.writes) {
@@ -88,21 +95,30 @@ impl Effects {
     }
 }
 
-/// What the leader publishes to a topic after a commit.
+/// What the leader publishes after a commit.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Effect {
     /// An event of the application.
     Event { topic: Arc<str>, message: Bytes },
     /// The topic's table has changed in a way that no events describe.
     Gap { topic: Arc<str> },
+    /// The clients of a user must pass the sign-in and the guards again.
+    Recheck { user: Arc<str> },
+    /// A restore has undone transactions, whose events any channel may have had.
+    Restored,
     /// The event of a write or a removal, in the form that maps have.
     Write { topic: Arc<str>, message: Bytes },
 }
 
 impl Effect {
-    pub(crate) fn topic(&self) -> &str {
-        let (Self::Event { topic, .. } | Self::Gap { topic } | Self::Write { topic, .. }) = self;
-        topic
+    /// Returns its topic, if it concerns only one.
+    pub(crate) fn topic(&self) -> Option<&str> {
+        match self {
+            Self::Event { topic, .. } | Self::Gap { topic } | Self::Write { topic, .. } => {
+                Some(topic)
+            }
+            Self::Recheck { .. } | Self::Restored => None,
+        }
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -111,6 +127,8 @@ impl Effect {
                 topic.len() + message.len()
             }
             Self::Gap { topic } => topic.len(),
+            Self::Recheck { user } => user.len(),
+            Self::Restored => 0,
         }
     }
 }

@@ -14,7 +14,7 @@ use std::{ops::BitXorAssign, sync::Arc, time::Duration};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Millis, effects::Effects};
+use super::{Effect, Millis, effects::Effects};
 use crate::{
     id::{NodeId, SortKey},
     proto::{dice::Dice, wire::maps::Checksum},
@@ -74,6 +74,9 @@ impl Rows {
                 }
             }
             Change::Emit { topic, message } => effects.note_event(topic, message),
+            Change::Recheck { user } => {
+                effects.note_first(Effect::Recheck { user: Arc::clone(user) })
+            }
             Change::SwapInStaged => self.swap_in_staged(effects),
         }
     }
@@ -175,6 +178,7 @@ impl Rows {
     fn swap_in_staged(&mut self, effects: &mut Effects) {
         let empty = Self { writes: self.writes, now: self.now, ..Self::default() };
         let before = std::mem::replace(self, empty);
+        effects.note_first(Effect::Restored);
         for (name, rows) in before.tables() {
             match name.strip_prefix(STAGED).filter(|name| !name.is_empty()).map(Arc::from) {
                 Some(name) => {
@@ -366,6 +370,9 @@ pub(crate) enum Change {
         topic: Arc<str>,
         message: Bytes,
     },
+    Recheck {
+        user: Arc<str>,
+    },
     Remove {
         table: Arc<str>,
         key: Arc<str>,
@@ -388,6 +395,7 @@ impl Change {
         16 + match self {
             Self::Clear { table, .. } => table.len(),
             Self::Emit { topic, message } => topic.len() + message.len(),
+            Self::Recheck { user } => user.len(),
             Self::Remove { table, key, .. } => table.len() + key.len(),
             Self::Set { table, key, value, .. } => table.len() + key.len() + value.len(),
             Self::ClearStaged | Self::SwapInStaged => 0,

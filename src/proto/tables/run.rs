@@ -185,7 +185,7 @@ impl Run {
             | Change::Remove { is_followed, .. }
             | Change::Set { is_followed, .. } => *is_followed,
             Change::ClearStaged => false,
-            Change::Emit { .. } | Change::SwapInStaged => true,
+            Change::Emit { .. } | Change::Recheck { .. } | Change::SwapInStaged => true,
         })
     }
 

@@ -36,6 +36,12 @@ impl<'a> Survey<'a> {
         all.filter(move |(_, standing)| !ended.contains(&standing.group.id))
     }
 
+    /// Returns whether a peer has other tables with commits, which would replace those of this node.
+    pub fn is_outweighed(&self) -> bool {
+        let Some((own, best)) = self.own.standing.as_ref().zip(self.best()) else { return false };
+        best.group != own.group && best.commits > 0
+    }
+
     fn all(&self) -> impl Iterator<Item = (NodeId, &'a Status)> {
         self.peers.iter().copied().chain([(self.node, self.own)])
     }

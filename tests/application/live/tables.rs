@@ -2,6 +2,7 @@
 
 mod events;
 mod nodes;
+mod rooms;
 mod voters;
 
 use std::{
@@ -55,7 +56,10 @@ fn app() -> App {
         })
         .query("left", async |tx: Tx| Ok(tx.entries(STOCK)?))
         .query("cheat", async |tx: Tx| Ok(tx.set(STOCK, "soup", &99)?));
-    App::new().channel("/stock", stock).channel("/map", Channel::new(anyone).map())
+    App::new()
+        .channel("/stock", stock)
+        .channel("/kitchen", Channel::new(anyone))
+        .channel("/map", Channel::new(anyone).map())
 }
 
 fn start(nodes: usize) -> Cluster {

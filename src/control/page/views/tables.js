@@ -99,7 +99,7 @@ function recover(plan, then) {
         plan.must_stay_off.length === 0 ? null : lost,
         plan.rival_commits === 0 ? null : `Other nodes have different tables, with ${plural(plan.rival_commits, "commit")}. Those stop, and are set aside into files.`,
         plan.may_lose_writes ? "Answered writes may be lost, because only the lost voters may have them." : null,
-        plan.may_lose_writes || plan.rival_commits > 0 ? null : "No answered write is lost.",
+        plan.may_lose_writes || plan.rival_commits > 0 ? null : "No answered write is lost, unless a lost machine was itself recovered, and went on alone.",
       ],
       action: "Recover the tables",
       done: "The tables are recovered",

@@ -68,6 +68,7 @@ impl World {
                 String::from_utf8_lossy(message).replace("00000000000000", "")
             }
             Effect::Gap { topic } => format!("gap {topic}"),
+            Effect::Recheck { .. } | Effect::Restored => format!("{effect:?}"),
         };
         effects.map(text).collect()
     }
@@ -186,7 +187,7 @@ fn a_swap_replaces_all_tables_and_gives_their_readers_gaps() {
     world.change([set_until(&format!("{STAGED}/b"), "1", "2", Expiry::At(Millis(2)))]);
     world.pass(SECOND);
     world.change([Change::SwapInStaged]);
-    assert_eq!(world.messages()[1..], ["gap /a", "gap /b"]);
+    assert_eq!(world.messages()[1..], ["Restored", "gap /a", "gap /b"]);
     assert_eq!(Vec::from_iter(contents(world.machine.rows()).into_values()), ["2"]);
     world.pass(SECOND);
     assert_eq!(world.machine.rows().bytes(), 0);

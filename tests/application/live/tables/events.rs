@@ -105,3 +105,28 @@ fn the_last_event_of_a_leader_comes_once_however_late_that_returns() {
         });
     }
 }
+
+#[test]
+fn a_channel_without_a_table_gets_a_gap_when_the_tables_are_replaced() {
+    let cluster = start(3);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup.jsonl");
+    cluster.run(async {
+        let client = cluster.connect(1, "/live").await.unwrap();
+        let mut kitchen = client.subscribe("/kitchen").await.unwrap().on(ORDERED);
+        let mut has_gap = async || {
+            matches!(timeout(30 * SECOND, kitchen.next()).await, Ok(Err(ListenError::Gap)))
+        };
+        count(&cluster.handle(0)).await.unwrap();
+        cluster.handle(0).backup(&file).await.unwrap();
+        cluster.handle(0).restore(&file).await.unwrap();
+        assert!(has_gap().await, "after a restore");
+
+        (1..3).for_each(|peer| cluster.partition(0, peer));
+        count(&cluster.handle(1)).await.unwrap();
+        sleep(5 * SECOND).await;
+        cluster.recover_tables(0).await.unwrap();
+        cluster.heal();
+        assert!(has_gap().await, "after its node's tables are set aside");
+    });
+}

@@ -122,6 +122,9 @@ async fn a_restore_undoes_deletions_and_an_incomplete_backup_changes_nothing() {
     assert!(matches!(cluster.restore(&file).await, Err(BackupError::Invalid { line: 7, .. })));
     assert_eq!(cluster.read(|tx| Ok(tx.tables("*")?)).await.unwrap(), ["/numbers"]);
 
+    fs::write(&file, whole.repeat(2)).unwrap();
+    assert!(matches!(cluster.restore(&file).await, Err(BackupError::Invalid { line: 8, .. })));
+
     fs::write(&file, format!("\u{feff}{}", whole.replace('\n', "\r\n"))).unwrap();
     assert_eq!(cluster.restore(&file).await.unwrap(), summary);
     assert_eq!(entries_of(&cluster, STOCK).await, entries([("soup", 3)]));

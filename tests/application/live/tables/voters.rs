@@ -301,6 +301,32 @@ fn an_old_disk_without_its_majority_stops_no_tables_until_a_recovery_chooses_it(
 }
 
 #[test]
+fn new_disks_neither_use_nor_back_up_empty_tables_beside_an_old_one() {
+    for seed in 1..=4 {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("backup.jsonl");
+        let cluster = Cluster::builder(seed).mount(app()).start().unwrap();
+        cluster.run(async {
+            for _ in 0..3 {
+                count(&cluster.handle(2)).await.unwrap();
+            }
+            (0..3).for_each(|node| cluster.crash(node));
+            for node in 0..2 {
+                cluster.table_disk(node).set_files(BTreeMap::new());
+                cluster.restart(node);
+            }
+            assert!(cluster.handle(0).backup(&file).await.is_err());
+            cluster.restart(2);
+            sleep(15 * SECOND).await;
+            let refused = count(&cluster.handle(0)).await.unwrap_err().to_string();
+            assert!(refused.contains("exosphere recover"), "{refused}");
+            cluster.recover_tables(0).await.unwrap();
+            assert_eq!(count(&cluster.handle(0)).await.unwrap(), 4);
+        });
+    }
+}
+
+#[test]
 fn a_backup_without_a_majority_names_the_recovery() {
     let cluster = start(3);
     cluster.run(async {
