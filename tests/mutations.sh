@@ -387,7 +387,7 @@ whole pushes:: 'users first' 'a refusal does not wait for earlier pushes' calls/
 whole pushes:: told 'a failure looks like a refusal' proto/sessions/close/call_error.rs \
   's/matches!\(self\.code, CloseCode::Internal \| CloseCode::TryAgainLater\)/false/'
 whole keys:: 'one lifetime' 'the key of an old message starts its life again' proto/log/published_keys.rs \
-  's/entry\.age, entry\.keyed_at\(\)/Duration::ZERO, None/'
+  's/entry\.id, age, entry\.keyed_at\(\)/entry.id, age - entry.age, None/'
 whole keys:: 'one lifetime' 'a client keeps a key for ever' client/duplicates.rs \
   's/match first\.1\.zip\(cause\.keyed_at\)/$&.filter(|_| false)/'
 whole silence::nodes_that 'no silence' 'a node does not wait for its least size' hub/joining.rs \
