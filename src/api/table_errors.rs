@@ -92,7 +92,7 @@ impl TableError {
             Self::InvalidKey { .. } => Refusal::own(code::INVALID_DATA, cause).into(),
             Self::TooLarge => FailedCall::too_large(cause),
             Self::UnknownField { .. } => {
-                let text = "nothing was changed, because this server is not upgraded yet";
+                let text = "nothing was changed, because another release of the application has stored this data";
                 FailedCall::new(CloseCode::TryAgainLater, text, &cause).or_code(code::UNAVAILABLE)
             }
             _ => FailedCall::new(CloseCode::Internal, NOT_HANDLED, &cause),

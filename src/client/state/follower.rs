@@ -238,14 +238,11 @@ impl<S: Clone, C> Follower<S, C> {
                 self.highest_version = self.highest_version.max(own.version.unwrap_or(0));
             }
         }
-        let first_unanswered = self
-            .own_changes
-            .iter()
-            .find(|(_, own)| own.version.is_none())
-            .map_or(u64::MAX, |(number, _)| *number);
-        while let Some((received, ..)) = self.queue.pop_front_if(|(_, at, own_change_count)| {
-            *own_change_count < first_unanswered || *at <= now
-        }) {
+        let mut clear = self.count_clear();
+        while let Some((received, ..)) =
+            self.queue.pop_front_if(|(_, at, _)| clear > 0 || *at <= now)
+        {
+            clear = clear.saturating_sub(1);
             self.accept(received);
             self.apply_pending_changes();
         }
@@ -344,6 +341,30 @@ impl<S: Clone, C> Follower<S, C> {
             edits: self.own_change_count + self.edits,
             unconfirmed: self.own_changes.len(),
         }
+    }
+
+    /// Returns how much of the queue leads to a state of which it is clear which own changes it contains. What a change has
+    /// written to a map is in some state before its answer, so only the last of those is sure to have it.
+    fn count_clear(&self) -> usize {
+        let mut own_changes = self.own_changes.iter().peekable();
+        let mut entries = self.accepted_entries;
+        let mut needed = 0;
+        let mut clear = 0;
+        for (at, (received, _, own_change_count)) in self.queue.iter().enumerate() {
+            entries += u64::from(matches!(received, ReceivedChange::Entries(_)));
+            while let Some((_, own)) =
+                own_changes.next_if(|(number, _)| *number <= own_change_count)
+            {
+                if own.version.is_none() {
+                    return clear;
+                }
+                needed = own.entries_before.max(needed);
+            }
+            if needed <= entries {
+                clear = at + 1;
+            }
+        }
+        clear
     }
 
     fn is_stale(&self) -> bool {
@@ -513,6 +534,21 @@ mod tests {
             (&*text.shown(), text.poll_load(now + ANSWER_WITHIN).unwrap().known),
             ("o", None)
         );
+    }
+
+    #[test]
+    fn a_change_is_shown_once_although_another_write_comes_between_its_own_and_its_answer() {
+        let (mut text, now) = text();
+        let entries = |text: &str| ReceivedChange::Entries(text.to_owned());
+        let first = text.add_own_change('a');
+        text.handle_received(entries("a"), now);
+        let second = text.add_own_change('b');
+        text.handle_received(entries("ax"), now);
+        text.handle_answer(first, None, now);
+        assert_eq!(text.shown(), "ab");
+        text.handle_received(entries("axb"), now);
+        text.handle_answer(second, None, now);
+        assert_eq!(text.shown(), "axb");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { mock } from "node:test";
+import { StateCopy } from "../../../src/server/script/parts/state/copy.js";
 import { BOARD } from "./board.mjs";
 
 const KEYS = Array.from({ length: 1000 }, (_, number) => `key ${number}`);
@@ -66,6 +67,21 @@ export const MAP_CASES = {
     for (let count = 0; count < 8; count++) void room.change("add", `clap ${count}`);
     await clock.pass(5000);
     assert.deepEqual([shown, claps, room.state], [shown.toSorted(), 8, { claps: 8 }]);
+  },
+
+  async "a change is shown once although another write comes between its own and its answer"() {
+    const copy = new StateCopy((state) => state, 1);
+    copy.version = 0;
+    const shown = () => (copy.advance(), (copy.confirmed?.claps ?? 0) + copy.own.length);
+    const answerFirst = copy.addOwnChange("clap");
+    copy.handleEntries({ claps: 1 });
+    const answerSecond = copy.addOwnChange("clap");
+    copy.handleEntries({ claps: 1, other: 1 });
+    answerFirst(0);
+    assert.equal(shown(), 2);
+    copy.handleEntries({ claps: 2, other: 1 });
+    answerSecond(0);
+    assert.deepEqual([shown(), copy.own], [2, []]);
   },
 
   async "a repeated write does not end a later transaction"(world) {

@@ -102,7 +102,7 @@ export class StateCopy {
   #reuseDetector = new VersionReuseDetector();
   /** @type {Map<number, any>} The changes that wait for an earlier version, by their versions. */
   #ahead = new Map();
-  /** @type {{ accept: () => void, until: number, ownCount: number }[]} The messages and loads that wait for the answers to the page's own changes. */
+  /** @type {{ accept: () => void, until: number, ownCount: number, entries: number }[]} The messages and loads that wait for the answers to the page's own changes. */
   #arrivals = [];
   /** How many states of a map have arrived, and how many of them `confirmed` has had. */
   #entries = { arrived: 0, accepted: 0 };
@@ -304,10 +304,9 @@ export class StateCopy {
    * @returns {number}
    */
   advance() {
-    const unanswered = this.own.find(({ version }) => version === undefined)?.number ?? Infinity;
     const arrivals = this.#arrivals;
     this.#applyAhead();
-    while (arrivals.length > 0 && (arrivals[0].ownCount < unanswered || arrivals[0].until <= now())) {
+    for (let clear = this.#countClearArrivals(); clear > 0 || arrivals[0]?.until <= now(); clear--) {
       arrivals.shift().accept();
       this.#applyAhead();
     }
@@ -318,6 +317,23 @@ export class StateCopy {
       (next, { expectedBy = Infinity }) => Math.min(next, expectedBy),
       arrivals[0]?.until ?? Infinity,
     );
+  }
+
+  /**
+   * Returns how many arrivals lead to a state of which it is clear which of the page's changes it contains. What a change
+   * has written to a map is in some state before its answer, so only the last of those is sure to have it.
+   * @returns {number}
+   */
+  #countClearArrivals() {
+    let clear = 0;
+    let next = 0;
+    let needed = 0;
+    for (const [at, { ownCount, entries }] of this.#arrivals.entries()) {
+      while (this.own[next]?.number <= ownCount) needed = Math.max(needed, this.own[next++].entriesBefore ?? Infinity);
+      if (needed === Infinity) break;
+      if (needed <= entries) clear = at + 1;
+    }
+    return clear;
   }
 
   /** Counts the page's overdue changes as missing. Drops those that are confirmed, or that a load has not found. */
@@ -362,7 +378,7 @@ export class StateCopy {
 
   /** @type {(waitMs: number, accept: () => void) => void} */
   #queueArrival(waitMs, accept) {
-    this.#arrivals.push({ accept, until: now() + waitMs, ownCount: this.ownCount });
+    this.#arrivals.push({ accept, until: now() + waitMs, ownCount: this.ownCount, entries: this.#entries.arrived });
   }
 
   #markGap() {
