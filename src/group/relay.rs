@@ -4,6 +4,7 @@
 //! each node filters what it has had, so nothing comes twice. The log keeps the effects until all peers have the mark.
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -122,7 +123,6 @@ fn publish(hub: &Hub, first: EffectId, effects: &[Effect], is_last: bool) -> Res
         hub.warnings().note(Incident::RelayRefused, topic, why);
     };
     let mut prepared = Vec::new();
-    let mut rechecks = Vec::new();
     for (effect, place) in effects.iter().zip(first.place..) {
         let id = EffectId { place, ..first };
         match (effect, effect.topic().and_then(TopicName::parse_any)) {
@@ -130,8 +130,9 @@ fn publish(hub: &Hub, first: EffectId, effects: &[Effect], is_last: bool) -> Res
                 Ok(message) => prepared.push((topic, id, message)),
                 Err(why) => warn(&topic, &why),
             },
-            (Effect::Recheck { user }, _) => rechecks.extend(Principal::new(user).ok()),
+            (Effect::Recheck { user }, _) => recheck(hub, Principal::new(user).ok())?,
             (Effect::Restored, _) => {
+                recheck(hub, connected_users(hub))?;
                 prepared.extend(open_channels(hub).into_iter().map(|topic| (topic, id, None)));
             }
             _ => {}
@@ -139,9 +140,6 @@ fn publish(hub: &Hub, first: EffectId, effects: &[Effect], is_last: bool) -> Res
     }
     let mut refused = Vec::new();
     let done = hub.with(|core, now| {
-        for user in rechecks {
-            core.recheck(&user, now)?;
-        }
         for (topic, id, message) in prepared {
             match core.relay_from_tables(&topic, id, message, now) {
                 Err(Refused::Leaving) => return Err(Refused::Leaving),
@@ -172,6 +170,17 @@ fn prepare(hub: &Hub, topic: &TopicName, effect: &Effect) -> Result<Option<Messa
     }
 }
 
+fn recheck(hub: &Hub, users: impl IntoIterator<Item = Principal>) -> Result<(), Refused> {
+    users.into_iter().try_for_each(|user| hub.with(|core, now| core.recheck(&user, now)))
+}
+
+/// Returns the users who have sessions. Their rights may rest on tables.
+fn connected_users(hub: &Hub) -> BTreeSet<Principal> {
+    hub.read(|core| {
+        core.replica().sessions().filter_map(|it| it.holder.principal.clone()).collect()
+    })
+}
+
 /// Returns the topics of the channels and users that are in use. Any of them may have had events of transactions.
 fn open_channels(hub: &Hub) -> Vec<TopicName> {
     let names =
@@ -181,8 +190,9 @@ fn open_channels(hub: &Hub) -> Vec<TopicName> {
     topics
 }
 
-/// Gives the clients of all channels a gap, because commits that they may have heard of are undone.
-pub(super) fn raise_gaps(hub: &Hub, era: u64) {
+/// Rechecks all users and gives all channels a gap, because commits are undone.
+pub(super) fn announce_undoing(hub: &Hub, era: u64) {
+    let _ = recheck(hub, connected_users(hub)); // This fails only if the node is ending.
     let id = EffectId { origin: GroupId(era), mark: 0, place: 0 };
     for topic in open_channels(hub) {
         // A topic that takes no gap has no readers.

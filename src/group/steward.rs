@@ -326,7 +326,7 @@ impl Steward {
             machine = member.stop_and_apply_all().await.machine;
         }
         if plan.may_lose_writes {
-            relay::raise_gaps(self.tables.hub(), self.shared.scope.roll());
+            relay::announce_undoing(self.tables.hub(), self.shared.scope.roll());
         }
         self.found(plan.generation, predecessor, machine)
             .await
@@ -336,7 +336,7 @@ impl Steward {
 
     async fn set_aside(&mut self, member: &Member, Image { machine, .. }: Image) -> io::Result<()> {
         let (era, commits) = (member.enrollment.era, machine.facts().commits);
-        relay::raise_gaps(self.tables.hub(), era);
+        relay::announce_undoing(self.tables.hub(), era);
         let writing = move |disk: &Disk| files::set_aside(disk, machine.rows(), era, commits);
         if self.on_disk(writing).await?.is_none() {
             warn!(

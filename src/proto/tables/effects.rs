@@ -104,7 +104,7 @@ pub(crate) enum Effect {
     Gap { topic: Arc<str> },
     /// The clients of a user must pass the sign-in and the guards again.
     Recheck { user: Arc<str> },
-    /// A restore has undone transactions, whose events any channel may have had.
+    /// A restore has undone transactions, on which the events of any channel and the rights of any user may rest.
     Restored,
     /// The event of a write or a removal, in the form that maps have.
     Write { topic: Arc<str>, message: Bytes },

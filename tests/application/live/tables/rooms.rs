@@ -90,6 +90,25 @@ fn a_user_whom_a_transaction_rechecks_sees_nothing_of_it_and_calls_no_more() {
 }
 
 #[test]
+fn the_guards_decide_again_after_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup.jsonl");
+    let cluster = start();
+    cluster.run(async {
+        let handle = cluster.handle(0);
+        handle.transact(|tx| Ok(tx.set(BANNED, "bob", &true)?)).await.unwrap();
+        handle.backup(&file).await.unwrap();
+        handle.transact(|tx| Ok(tx.clear(BANNED)?)).await.unwrap();
+        let bob = cluster.connect(0, "/live?user=bob").await.unwrap();
+        let room = bob.subscribe("/room").await.unwrap();
+        room.call::<()>("clap", ()).await.unwrap();
+
+        handle.restore(&file).await.unwrap();
+        assert!(room.call::<()>("clap", ()).await.is_err());
+    });
+}
+
+#[test]
 fn a_call_that_ends_its_own_access_gets_its_answer_although_its_node_dies() {
     let cluster = start();
     cluster.run(async {
