@@ -42,8 +42,8 @@ struct Story<'a> {
 
 impl Story<'_> {
     async fn tell(&mut self, record: &Record) {
-        self.heal().await;
         for _ in 0..FAULTS {
+            self.heal().await; // A node may notice a full disk only after that has room again.
             let mut faults = HARMLESS.to_vec();
             if self.nodes >= 3 {
                 faults.extend([Fault::Damage, Fault::EmptyDisk, Fault::OldDisk]);
