@@ -27,6 +27,7 @@ import { newWorld } from "./world.mjs";
 
 const { named } = readArguments("seeded/cases.mjs [--only WORDS] [--script FOLDER]", 0);
 
+/** @type {Record<string, (world: any) => Promise<void>>} */
 const CASES = {
   ...SAVING,
   ...SAVED_PAGE_CASES,

@@ -35,8 +35,8 @@ export function checkReaders(story) {
       const how = brokenIn(story, reader, turn, isLive && turn === reader.turns.at(-1));
       if (how) story.broken(how.includes("another") ? "owner" : "once", `reader ${reader.id} of ${reader.topic} as ${turn.user}: ${how}`);
     }
-    const [list, { live }] = [isLive && reader !== reader.tab.own && reader.tab.app.listOf?.(reader), reader.turns.at(-1)];
-    if (list && String(list) !== String(live)) story.broken(reader.turns.length > 1 ? "owner" : "once", `reader ${reader.id} lists ${list}, and has got ${live}`);
+    const [list, { live, listedFrom }] = [isLive && reader !== reader.tab.own && reader.tab.app.listOf?.(reader), reader.turns.at(-1)];
+    if (list && String(list) !== String(live.slice(listedFrom))) story.broken(reader.turns.length > 1 ? "owner" : "once", `reader ${reader.id} lists ${list}, and has got ${live}`);
   }
 }
 

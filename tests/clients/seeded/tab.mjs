@@ -126,7 +126,12 @@ export class Tab {
         reader.turns.at(-1).live.push(id);
         return slowMs > 0 ? new Promise((resolve) => this.#page.later(resolve, slowMs)) : undefined;
       },
-      onGap: () => void (reader.turns.at(-1).gaps += 1),
+      onGap: () => {
+        const turn = reader.turns.at(-1);
+        turn.gaps += 1;
+        // The list begins again with the history, and this topic has none.
+        if (history > 0 && story.cluster.unkept.has(topic)) turn.listedFrom = turn.live.length;
+      },
       onState: (state) => {
         const turn = reader.turns.at(-1);
         if (state === "subscribed") turn.subscribedAt ??= story.logOf(topic, turn.user).length;
@@ -201,5 +206,5 @@ export class Tab {
 
 /** Returns the record of what a reader gets while its page has one user. */
 function newTurn(user) {
-  return { user, live: [], older: [], gaps: 0, calledAt: undefined, subscribedAt: undefined, wasAway: false, wasRefused: false };
+  return { user, live: [], older: [], gaps: 0, listedFrom: 0, calledAt: undefined, subscribedAt: undefined, wasAway: false, wasRefused: false };
 }
