@@ -239,6 +239,7 @@ impl Member {
     }
 
     /// Returns whether this member votes, as far as this node knows of commits.
+    #[cfg(feature = "control")]
     pub(super) fn has_committed_vote(&self, voter: VoterId) -> bool {
         self.metrics(|it| it.committed_membership_config.voter_ids().any(|id| id == voter))
     }
