@@ -32,7 +32,9 @@ enum Verdict {
     Refused(Denial),
     /// Only a new request can show what the client may do.
     Reconnect,
-    /// Nobody could answer. Delivery waits.
+    /// The guard has failed, and its last answer does not stand. Delivery waits.
+    Failed,
+    /// Nobody was asked.
     Undecided,
 }
 
@@ -41,7 +43,7 @@ impl ClusterLookup {
     pub(super) fn spawn_renewal(self: &Arc<Self>, renewal: Renewal) {
         let directory = Arc::clone(self);
         self.hub.tasks().spawn(Span::none(), async move {
-            directory.hub.tasks().until_cancelled(directory.renew(&renewal)).await;
+            directory.hub.tasks().until_cancelled(directory.renew(renewal)).await;
         });
     }
 
@@ -62,27 +64,32 @@ impl ClusterLookup {
         }
     }
 
-    async fn renew(self: &Arc<Self>, renewal: &Renewal) {
-        let Renewal { key, session, topic, grant } = renewal;
-        let is_awaited = || self.hub.read(|core| core.awaits(renewal));
+    async fn renew(self: &Arc<Self>, mut renewal: Renewal) {
         for pause in LAPSED_BACKOFF.pauses() {
+            let Renewal { key, session, ref topic, grant } = renewal;
+            let is_awaited = || self.hub.read(|core| core.awaits(&renewal));
             let asking = async {
-                match self.requesters.latest(*session) {
+                match self.requesters.latest(session) {
                     _ if !is_awaited() => Verdict::Undecided,
                     // Boxed, because thousands of these tasks may wait for their turn.
                     Some((requester, _)) => {
-                        Box::pin(self.ask_again(&requester, topic, *grant)).await
+                        Box::pin(self.ask_again(&requester, topic, grant)).await
                     }
                     None => Verdict::Reconnect,
                 }
             };
             match self.in_turn(topic, asking).await {
                 _ if !is_awaited() => return,
-                Verdict::Granted(grant) => return self.hub.renew(renewal, grant),
-                Verdict::Refused(denial) => return self.revoke(renewal, &denial),
-                Verdict::Undecided if !grant.scope.is_eager() => sleep(pause).await,
-                Verdict::Reconnect | Verdict::Undecided => return self.hub.demand_sign_in(*key),
+                Verdict::Granted(grant) => return self.hub.renew(&renewal, grant),
+                Verdict::Refused(denial) => return self.revoke(&renewal, &denial),
+                Verdict::Failed if !grant.scope.is_eager() => {
+                    self.hub.renew(&renewal, grant.unconfirmed());
+                    renewal.grant = grant.unconfirmed();
+                }
+                Verdict::Undecided if !grant.scope.is_eager() => {}
+                _ => return self.hub.demand_sign_in(key),
             }
+            sleep(pause).await;
         }
     }
 
@@ -143,10 +150,10 @@ impl ClusterLookup {
                 let who = route.as_deref().unwrap_or("a topic");
                 self.hub.warnings().note(Incident::Guard, who, denial.explanation());
                 if denial.explanation().contains(NO_ROWS) {
-                    return Verdict::Undecided;
+                    return Verdict::Failed;
                 }
                 let kept = grant.kept(asked_at, gate.renewals(topic).last_yes());
-                kept.map_or(Verdict::Undecided, Verdict::Granted)
+                kept.map_or(Verdict::Failed, Verdict::Granted)
             }
         }
     }

@@ -363,7 +363,7 @@ fn an_outage_keeps_the_readers_of_a_slow_room_but_revives_no_lapsed_right() {
 #[test]
 fn an_error_about_one_member_is_not_taken_for_an_outage() {
     let of_sqlx = "no rows returned by a query that expected to return at least one row";
-    for (error, most) in [(of_sqlx, 40), ("not a member", 100)] {
+    for (error, most) in [(of_sqlx, 37), ("not a member", 89)] {
         let (builder, db) = site();
         let cluster = builder.start().unwrap();
         cluster.run(async {
