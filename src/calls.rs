@@ -19,6 +19,7 @@ mod reauthorization;
 mod renewals;
 mod run;
 mod sockets;
+mod streams;
 mod subscriptions;
 #[cfg(any(feature = "grpc", feature = "socketio"))]
 mod user_inbox;
@@ -104,6 +105,9 @@ impl Routes {
             clients,
             requesters,
             bare_sockets,
+            watched_streams: Mutex::default(),
+            #[cfg(feature = "sqlx-0_9")]
+            database: Default::default(),
             #[cfg(feature = "tables")]
             tables: Default::default(),
         });

@@ -38,6 +38,7 @@ mod questions;
 mod requests;
 mod shared;
 mod state;
+mod streams;
 mod subscribing;
 mod task;
 
@@ -47,4 +48,5 @@ pub use history::{HistoryError, OlderMessages};
 pub use inbox::{Event, Person, Received};
 pub use outbox::Acknowledgement;
 pub use state::{Committed, Follow, LiveState};
+pub use streams::{LiveStream, StreamText};
 pub use subscribing::{Channel, Heard, Listener, Presence, Subscribe};

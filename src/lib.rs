@@ -141,6 +141,7 @@ mod docs {
     #[doc = include_str!("../docs/scaling.md")]
     #[doc = include_str!("../docs/security.md")]
     #[doc = include_str!("../docs/settings.md")]
+    #[doc = include_str!("../docs/stream-routes.md")]
     #[doc = include_str!("../docs/streams.md")]
     #[doc = include_str!("../docs/topics.md")]
     #[cfg_attr(feature = "tables", doc = include_str!("../docs/tables.md"))]
@@ -195,7 +196,7 @@ mod node;
 /// take [`Tx`](postgres::Tx).
 #[cfg(feature = "sqlx-0_9")]
 pub mod postgres {
-    pub use crate::live::postgres::{SCHEMA, Savepoint, SchemaError, Tx, install};
+    pub use crate::live::postgres::{OwnTx, SCHEMA, Savepoint, SchemaError, Tx, install};
 }
 #[doc(hidden)]
 pub mod proto;
@@ -288,9 +289,7 @@ pub mod topic_types {
         history::HistoryPage,
         presence::{OnlineChanges, PresenceChanges},
         state::Versioned,
-        streams::{
-            StreamBody, StreamEnd, StreamError, StreamEvent, StreamReader, StreamWriter, TextStream,
-        },
+        streams::{StreamBody, StreamError, StreamEvent, StreamReader, StreamWriter, TextStream},
         subscription::{PublishedMessage, Subscription, SubscriptionEvent},
         topic::{
             ClosureError, JoinError, NoDisk, PublishError, Receipt, ResumeError, Stored, Topics,
@@ -301,6 +300,8 @@ pub mod topic_types {
     pub use crate::hub::{Filter, FilterError, OnlineChange, PresenceChange, Rows};
     #[cfg(any(feature = "client", feature = "node"))]
     pub use crate::message::JsonError;
+    #[cfg(any(feature = "client", feature = "node"))]
+    pub use crate::message::stream::StreamEnd;
     pub use crate::proto::{
         Gap, History, InvalidToken, Level, Older, Pace, Person, Position, SlowConsumers, StartAt,
     };

@@ -76,6 +76,10 @@ pub(crate) mod postgres;
 mod sign_in;
 #[cfg(all(feature = "live", feature = "sim"))]
 mod simulated;
+#[cfg(feature = "live")]
+mod status;
+#[cfg(feature = "live")]
+mod streams;
 #[cfg(feature = "tables")]
 pub(crate) mod tables;
 /// The values that the cluster keeps for a topic: see [`Topic::map`] and [`Channel::map`].
@@ -103,6 +107,7 @@ pub use self::{
     channel::Channel,
     emit::Caller,
     sign_in::Cookies,
+    status::with_status,
 };
 #[cfg(feature = "live")]
 #[doc(no_inline)]

@@ -13,6 +13,12 @@ pub(crate) mod refusal;
 #[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod scratch;
 #[cfg(any(feature = "client", feature = "node"))]
+#[cfg_attr(
+    not(all(feature = "client", feature = "live")),
+    allow(dead_code, reason = "a client and a node each use their half")
+)]
+pub(crate) mod stream;
+#[cfg(any(feature = "client", feature = "node"))]
 pub(crate) mod surrogates;
 
 use std::{

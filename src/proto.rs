@@ -80,6 +80,8 @@ pub use explain::{
 pub use limits::{CoreLimits, Refused};
 #[cfg(any(feature = "client", feature = "nats", feature = "redis"))]
 pub(crate) use log::published_keys::TWINS_WITHIN;
+#[cfg(any(feature = "client", feature = "node"))]
+pub(crate) use log::streams;
 #[cfg(feature = "socketio")]
 pub(crate) use log::version::HighestVersion;
 pub use log::{

@@ -3,20 +3,12 @@
 //! ```text
 //! cargo run --example answers -- [ADDR]
 //! ```
-//!
-//! The page reads with an `EventSource`. The routes below `/api/chat` also serve `useChat` of the AI SDK.
 
 use std::time::Duration;
 
-use axum::{
-    Json, Router,
-    extract::{Path, State},
-    http::{HeaderMap, StatusCode, header},
-    response::{Html, IntoResponse},
-    routing::{get, post},
-};
-use exosphere::{Node, StreamError, StreamWriter, TextStream};
-use serde_json::Value;
+use axum::{Router, http::StatusCode, http::header, response::Html, routing::get};
+use exosphere::{ClusterHandle, StreamWriter, User, live::*};
+use serde::Deserialize;
 
 const SCRIPT: &str = "This answer is a stream. One node writes it, and every node has a copy of what was written so far. \
     So you may load this page again while I speak: it begins at the first word, catches up, and goes on. \
@@ -24,104 +16,73 @@ const SCRIPT: &str = "This answer is a stream. One node writes it, and every nod
     Stop me from either page, and I stop on both. \n\nIf the node that writes is killed, the other page says so \
     within seconds, and keeps what it has. Ask me to count to a number for a longer answer.";
 
-type Failure = (StatusCode, String);
+const COUNT: Question<u16, bool> = Question::new("count");
 
-/// Stands for a language model. It counts to the number in a question, or else recites its script.
-async fn write(question: String, mut writer: StreamWriter) -> Result<(), StreamError> {
-    let number = question
-        .split(|letter: char| !letter.is_ascii_digit())
-        .find_map(|word| word.parse::<u16>().ok());
+#[derive(Deserialize)]
+struct Login {
+    user: String,
+}
+
+/// Stands for a language model. It counts to the number in a question if its user agrees, or else recites its script.
+async fn write(mut writer: StreamWriter, question: String, user: User) -> Result {
+    let number = question.split(' ').find_map(|word| word.parse().ok());
     let (tokens, pause): (Vec<_>, _) = match number {
-        Some(last) => ((1..=last).map(|number| format!("{number} ")).collect(), 3),
+        Some(last) => {
+            let is_approved = tokio::select! {
+                answer = user.ask(COUNT, last, Duration::from_secs(60)) => answer == Ok(true),
+                _ = writer.stopped() => return Ok(()), // This withdraws the question.
+            };
+            if !is_approved {
+                writer.fail("nobody has agreed").await;
+                return Ok(());
+            }
+            ((1..=last).map(|number| format!("{number} ")).collect(), 3)
+        }
         None => (SCRIPT.split_inclusive(' ').map(str::to_owned).collect(), 120),
     };
     for token in tokens {
         writer.append(token).await?; // Fails once somebody has stopped the stream.
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
-    writer.finish().await
+    Ok(writer.finish().await?)
 }
 
-/// Stands for your sign-in, and trusts the cookie `user`. All who have none are one guest.
-fn user_of(headers: &HeaderMap) -> &str {
-    let cookies = headers.get(header::COOKIE).and_then(|cookies| cookies.to_str().ok());
-    let user = cookies.unwrap_or_default().split("; ").find_map(|it| it.strip_prefix("user="));
-    user.filter(|user| !user.contains('/')).unwrap_or("guest")
-}
-
-/// Returns the stream of a chat. Its name begins with its owner, so no id leads to the chat of another user.
-fn stream(node: &Node, headers: &HeaderMap, chat: &str) -> Result<TextStream, Failure> {
-    let stream = node.cluster().stream(&format!("{}/{chat}", user_of(headers)));
-    stream.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
-}
-
-fn unavailable(error: impl ToString) -> Failure {
-    (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
-}
-
-/// Begins to answer the last message of a chat. The writer outlasts this request.
+/// Begins an answer, which outlasts this call. The error is one that an axum route would return.
 #[expect(clippy::disallowed_methods, reason = "the example is no node")]
 async fn ask(
-    State(node): State<Node>,
-    headers: HeaderMap,
-    Json(chat): Json<Value>,
-) -> Result<impl IntoResponse, Failure> {
-    let last = chat["messages"].as_array().and_then(|messages| messages.last());
-    // A page may send only its last message, and files come before the text.
-    let parts = last.unwrap_or_else(|| &chat["message"])["parts"].as_array().into_iter().flatten();
-    let question = parts
-        .filter(|part| part["type"] != "reasoning")
-        .find_map(|part| part["text"].as_str())
-        .unwrap_or_default();
-    let stream = stream(&node, &headers, chat["id"].as_str().unwrap_or_default())?;
-    tokio::spawn(write(question.to_owned(), stream.start().await.map_err(unavailable)?));
-    Ok(stream.ai_sdk_response().await)
+    chat: Topic,
+    cluster: ClusterHandle,
+    user: Principal,
+    Data(question): Data<String>,
+) -> Result<(), (StatusCode, String)> {
+    if question.trim().is_empty() {
+        return Err((StatusCode::BAD_REQUEST, "Ask something.".to_owned()));
+    }
+    let answer = chat.stream("answer").map_err(unavailable)?;
+    tokio::spawn(write(answer.start().await.map_err(unavailable)?, question, cluster.user(&user)));
+    Ok(())
 }
 
-async fn resume(
-    State(node): State<Node>,
-    Path(chat): Path<String>,
-    headers: HeaderMap,
-) -> Result<impl IntoResponse, Failure> {
-    Ok(stream(&node, &headers, &chat)?.ai_sdk_response().await)
-}
-
-async fn events(
-    State(node): State<Node>,
-    Path(chat): Path<String>,
-    headers: HeaderMap,
-) -> Result<impl IntoResponse, Failure> {
-    Ok(stream(&node, &headers, &chat)?.event_source_response(&headers).await)
-}
-
-/// Stops the answer whose id is the body, or else the latest one.
-async fn stop(
-    State(node): State<Node>,
-    Path(chat): Path<String>,
-    headers: HeaderMap,
-    run: String,
-) -> Result<(), Failure> {
-    let stream = stream(&node, &headers, &chat)?;
-    let stopped = if run.is_empty() { stream.stop().await } else { stream.stop_run(&run).await };
-    stopped.map(drop).map_err(unavailable)
+fn unavailable(error: impl ToString) -> (StatusCode, String) {
+    (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
 }
 
 #[tokio::main]
 async fn main() -> Result<(), exosphere::Error> {
-    let node = Node::builder("answers").from_env().start().await?;
+    // Whoever knows a chat's address may use it. Check your cookie and your chat's owner here.
+    let sign_in = async |Query(login): Query<Login>| Ok(Principal::new(&login.user)?);
+    let chat = Channel::new(signed_in).stream("answer").on("ask", with_status(ask));
+    let app = App::new().sign_in(sign_in).channel("/chat/{id}", chat);
+    let node = Node::builder("answers").mount(app).from_env().start().await?;
+
     let file = |kind, text| get(async move || ([(header::CONTENT_TYPE, kind)], text));
-    let app = Router::new()
+    let routes = Router::new()
         .route("/", get(Html(include_str!("index.html"))))
         .route("/page.js", file("text/javascript", include_str!("page.js")))
         .route("/theme.css", file("text/css", include_str!("../theme.css")))
-        .route("/api/chat", post(ask))
-        .route("/api/chat/{id}/stream", get(resume))
-        .route("/api/chat/{id}/events", get(events))
-        .route("/api/chat/{id}/stop", post(stop))
-        .with_state(node.clone())
-        .fallback_service(node.service()); // for `/healthz`
+        .fallback_service(node.service());
     let server =
         node.listen(std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:8080".to_owned()))?;
     println!("listening http://{}", server.local_addr());
-    Ok(server.app(app).await?)
+    Ok(server.app(routes).await?)
 }

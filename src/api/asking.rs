@@ -2,15 +2,17 @@
 
 use std::{
     collections::BTreeSet,
+    mem,
     pin::pin,
     time::{Duration, Instant},
 };
 
-use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures_util::{FutureExt, StreamExt, future::Fuse, stream::FuturesUnordered};
+use scopeguard::ScopeGuard;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use thiserror::Error;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::{topic::CANNOT_JOIN, users::User};
 use crate::{
@@ -27,6 +29,9 @@ use crate::{
 /// The pauses after which a node looks for further devices.
 const LOOK_AGAIN: Backoff = Backoff::from_millis(50, 500);
 
+/// How often a node that waits for an answer reads the calendar, and looks whether the device has connected again.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+
 /// How many offers of one question may be open. Further devices wait for their turn.
 const MAX_OFFERS: usize = 64;
 
@@ -42,7 +47,8 @@ impl User {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, a device may still begin within the time.
+    /// Dropping the future withdraws the question, and a page that has begun gets an abort signal. A device that has
+    /// just received the question may still begin.
     ///
     /// # Examples
     ///
@@ -68,7 +74,7 @@ impl User {
         if CurrentCall::is_in_transaction() {
             return Err(AskError::InTransaction);
         }
-        let deadline = clock::now().checked_add(within).unwrap_or_else(clock::far_off);
+        let deadline = Deadline::after(within);
         let data = serde_json::value::to_raw_value(&data);
         let data = data.map_err(|error| JsonError::Write { reason: error.to_string() })?;
         let kind = (self.topic().name().clone(), question.name());
@@ -99,14 +105,32 @@ impl User {
         name: &str,
         id: String,
         data: Box<RawValue>,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Result<Reply, AskError> {
-        let found = timeout_at(deadline.into(), self.find_device(name, deadline)).await;
-        let Ok(Some((device, ticket))) = found else { return Ok(Reply::Late) };
-        let left = deadline.saturating_duration_since(clock::now());
-        let within_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        let begin = Message::json(&Round::Begin(Begin { ticket, id, within_ms, data }))?;
-        match self.topic().hub.ask(device, begin, left).await {
+        let hub = &self.topic().hub;
+        let found = timeout(deadline.left(), self.find_device(name, deadline)).await;
+        let left = deadline.left();
+        let Some((device, ticket)) = found.ok().flatten().filter(|_| !left.is_zero()) else {
+            return Ok(Reply::Late);
+        };
+        let round = |within_ms, data, withdrawn| {
+            let (ticket, id) = (ticket.clone(), id.clone());
+            Message::json(&Round::Begin(Begin { ticket, id, within_ms, data, withdrawn }))
+        };
+        let begin = round(u64::try_from(left.as_millis()).unwrap_or(u64::MAX), data, false)?;
+        let check = round(0, RawValue::NULL.to_owned(), false)?;
+        let withdrawal = round(0, RawValue::NULL.to_owned(), true)?;
+        let withdrawal = scopeguard::guard(withdrawal, |message| hub.notify(device, message));
+        let abandoned = self.until_abandoned(device, check, deadline);
+        let reply = tokio::select! {
+            biased;
+            reply = hub.ask(device, begin, left) => reply,
+            () = abandoned => return Err(AskError::Unanswered),
+        };
+        if !matches!(reply, Err(AnswerError::TimedOut { .. })) {
+            ScopeGuard::into_inner(withdrawal);
+        }
+        match reply {
             Ok(reply) => reply.parse_json().map_err(|_| AskError::Unanswered),
             Err(AnswerError::Refused { reason }) => Err(AskError::Refused { reason }),
             Err(AnswerError::TooLarge { bytes, .. }) => Err(AskError::TooLarge { bytes }),
@@ -114,20 +138,38 @@ impl User {
         }
     }
 
+    /// Returns once the time is over, or the device has replied to a `check`. It gets one with each new connection,
+    /// which may be that of another page load.
+    async fn until_abandoned(&self, device: SessionId, check: Message, deadline: Deadline) {
+        let hub = &self.topic().hub;
+        let claim = || hub.read(|core| Some(core.replica().session(device)?.claim));
+        let mut last_claim = claim();
+        let mut checking = pin!(Fuse::terminated());
+        while !deadline.left().is_zero() {
+            tokio::select! {
+                biased;
+                Ok(_) = &mut checking => return,
+                () = sleep(CHECK_EVERY) => {}
+            }
+            let claim = claim();
+            if mem::replace(&mut last_claim, claim) != claim {
+                checking.set(hub.ask(device, check.clone(), Duration::MAX).fuse());
+            }
+        }
+    }
+
     /// Offers a question to the user's devices, and returns the first that accepts it, with its ticket. Returns `None`
-    /// if this node is shutting down.
-    async fn find_device(&self, name: &str, deadline: Instant) -> Option<(SessionId, String)> {
+    /// if the time is over, or this node is shutting down.
+    async fn find_device(&self, name: &str, deadline: Deadline) -> Option<(SessionId, String)> {
         let hub = &self.topic().hub;
         let offer = Message::json(&Round::Offer(name.to_owned())).ok()?;
         let mut offered = BTreeSet::new();
         let mut offers = FuturesUnordered::new();
-        for pause in LOOK_AGAIN.pauses() {
+        for pause in LOOK_AGAIN.pauses().take_while(|_| !deadline.left().is_zero()) {
             for device in hub.read(|core| core.connected_subscribers(self.topic().name())) {
                 if offers.len() < MAX_OFFERS && offered.insert(device) {
-                    let left = deadline.saturating_duration_since(clock::now());
-                    offers.push(
-                        hub.ask(device, offer.clone(), left).map(move |reply| (device, reply)),
-                    );
+                    let asking = hub.ask(device, offer.clone(), deadline.left());
+                    offers.push(asking.map(move |reply| (device, reply)));
                 }
             }
             let mut pause = pin!(hub.tasks().until_cancelled(sleep(pause)));
@@ -152,6 +194,27 @@ impl User {
     }
 }
 
+/// The end of a question's time by both clocks. The monotonic one may stop while the system sleeps, and the calendar
+/// may go back.
+#[derive(Clone, Copy, Debug)]
+struct Deadline {
+    within: Duration,
+    began: Instant,
+    began_unix_millis: u64,
+}
+
+impl Deadline {
+    fn after(within: Duration) -> Self {
+        Self { within, began: clock::now(), began_unix_millis: clock::unix_millis() }
+    }
+
+    fn left(self) -> Duration {
+        let by_calendar = clock::unix_millis().saturating_sub(self.began_unix_millis);
+        self.within
+            .saturating_sub(Duration::from_millis(by_calendar).max(clock::now() - self.began))
+    }
+}
+
 /// Why [`User::ask`] has no answer.
 #[derive(Clone, Eq, Error, PartialEq)]
 #[non_exhaustive]
@@ -159,8 +222,9 @@ pub enum AskError {
     /// No device has begun, and none will. Asking again is safe, and helps once a device is connected.
     #[error("no device of the user has taken the question in time, so nothing has begun")]
     NotBegun,
-    /// A device may have begun, perhaps for an earlier run of the handler, and may still be at work. None begins after the timeout.
-    #[error("the device has not answered in time, and may have begun")]
+    /// A device may have begun, perhaps for an earlier run of the handler, and may still be at work. Or its page was
+    /// reloaded or closed. None begins after the timeout.
+    #[error("the device has not answered in time or is gone, and may have begun")]
     Unanswered,
     /// The device's function has failed or refused. Whether asking again helps depends on the reason.
     #[error("the device has refused: {reason}")]

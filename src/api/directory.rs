@@ -5,10 +5,15 @@ mod guards;
 mod requests;
 mod table;
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock, Weak},
+    time::Instant,
+};
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use parking_lot::Mutex;
 
 pub use self::table::{InvalidRoute, RouteInfo, SwapError};
 pub(crate) use self::{
@@ -35,6 +40,11 @@ pub(crate) struct ClusterLookup {
     pub(crate) clients: Tasks,
     pub(crate) requesters: LatestRequests,
     pub(crate) bare_sockets: BareSockets,
+    /// The topics of the streams whose writers a task checks, each with when its last reader was admitted.
+    pub(crate) watched_streams: Mutex<BTreeMap<TopicName, Instant>>,
+    /// The application's database, whose type belongs to a higher layer. Set while the node starts.
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) database: OnceLock<Arc<dyn std::any::Any + Send + Sync>>,
     /// Set while the node starts.
     #[cfg(feature = "tables")]
     pub(crate) tables: OnceLock<Arc<crate::group::Tables>>,

@@ -2,13 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::{
-    streams::{KEPT, STREAMS},
-    subscription::PublishedMessage,
-    topic::Topic,
-};
+use super::{streams::KEPT, subscription::PublishedMessage, topic::Topic};
 use crate::proto::{
-    Core, History, HistoryReader, Older, Page, Pattern, Position, wire::MAX_MESSAGE_BYTES,
+    Core, History, HistoryReader, Older, Page, Pattern, Position, streams::STREAMS,
+    wire::MAX_MESSAGE_BYTES,
 };
 #[cfg(feature = "live")]
 use crate::{base::logging::warn, id::TopicName};

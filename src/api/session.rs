@@ -476,6 +476,11 @@ impl ClusterHandle {
         Self { directory }
     }
 
+    #[cfg(feature = "sqlx-0_9")]
+    pub(crate) fn directory(&self) -> &ClusterLookup {
+        &self.directory
+    }
+
     #[cfg(feature = "tables")]
     pub(crate) fn hub(&self) -> &Arc<crate::hub::Hub> {
         &self.directory.hub

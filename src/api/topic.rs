@@ -12,12 +12,12 @@ use std::{fmt, sync::Arc, time::Duration};
 use thiserror::Error;
 
 use crate::{
-    api::streams::STREAMS,
     hub::{CurrentCall, DryRun, Hub, Incident, NotSafe, Pattern, Refusal, traces::traced},
     id::{Cause, InvalidPushKey, InvalidTopicName, PushKey, SessionId, TopicName},
     message::{JsonError, Message},
     proto::{
         self, Accounting, HandlerRun, Level, Reach, Recipients, Refused,
+        streams::STREAMS,
         wire::{MAX_MESSAGE_BYTES, channels::USERS, maps},
     },
 };

@@ -24,6 +24,7 @@ use crate::{
     message::{Refusal, refusal::code},
     proto::{
         AttachmentKey, Backoff, ChannelPart, Choice, Core,
+        streams::channel_and_name,
         wire::channels::{ATTRIBUTE, USERS, WITH_PRESENCE},
     },
     server,
@@ -47,6 +48,9 @@ impl ClusterLookup {
         topic: &TopicName,
         intent: Intent,
     ) -> Result<AccessPermit, Denial> {
+        if let Some((_, name)) = channel_and_name(topic) {
+            return Box::pin(self.admit_to_stream(requester, topic, name)).await;
+        }
         self.check_is_channel(requester, topic)?;
         let permit = self.hub.gate().admit(&self.hub, self, requester, topic, intent).await?;
         self.watch_version(topic, requester);

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::{sleep, sleep_until, timeout};
 use tracing::Span;
 
-use super::ClusterLookup;
+use super::{ClusterLookup, streams::guarded_topic};
 use crate::{
     base::clock,
     hub::{Denial, Incident, Intent, RefusalCause, Requester, Right, RouteGuards},
@@ -65,8 +65,9 @@ impl ClusterLookup {
     }
 
     async fn renew(self: &Arc<Self>, mut renewal: Renewal) {
+        let topic = &guarded_topic(&renewal.topic);
         for pause in LAPSED_BACKOFF.pauses() {
-            let Renewal { key, session, ref topic, grant } = renewal;
+            let Renewal { key, session, grant, .. } = renewal;
             let is_awaited = || self.hub.read(|core| core.awaits(&renewal));
             let asking = async {
                 match self.requesters.latest(session) {

@@ -23,6 +23,7 @@ use tracing::Span;
 use super::{
     connection::Connection,
     reauthorization::{add_missing_channel_records, until_guards_are_slow},
+    streams::guarded_topic,
 };
 use crate::{
     api::{topic::JoinError, users::topic_of},
@@ -37,6 +38,7 @@ use crate::{
     message::refusal::code,
     proto::{
         AttachmentKey, CallError, Choice, Close, Core, Position, Recipients, SessionState,
+        streams::channel_and_name,
         wire::channels::{
             ATTRIBUTE, OWN_USER, Outcome, PLAIN, PlannedPage, Request, USERS, WITH_PRESENCE, Wanted,
         },
@@ -250,7 +252,7 @@ impl Connection {
             return self.session().principal().map(topic_of).ok_or_else(anonymous);
         }
         let invalid = |why: &str| refusal(code::REFUSED, why);
-        if !name.starts_with('/') {
+        if !name.starts_with('/') && channel_and_name(name).is_none() {
             return Err(invalid("the name of a channel is a path that begins with /, or @me"));
         }
         if name == self.own.topic().as_str() {
@@ -370,7 +372,7 @@ impl Connection {
         let requester = match directory.requesters.latest(self.id()) {
             Some((requester, _)) => requester,
             // A node that has adopted the session, or is just attaching it, lacks the request that guards read.
-            None if hub.gate().covers(topic) => return Err(client_moving_refusal()),
+            None if hub.gate().covers(&guarded_topic(topic)) => return Err(client_moving_refusal()),
             None => self.session().requester(),
         };
         let purpose =
@@ -436,7 +438,7 @@ impl Connection {
             Err(denial) => denial,
         };
         let refused = denial_to_join_refusal(&denial);
-        let may_be_granted = self.hub().gate().covers(topic);
+        let may_be_granted = self.hub().gate().covers(&guarded_topic(topic));
         if may_be_granted && !refused.again && !refused.renew && !answer.earlier_pushes.is_empty() {
             return Err(self.defer_refusal(topic, wanted, answer.earlier_pushes));
         }

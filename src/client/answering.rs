@@ -148,7 +148,7 @@ impl Answering {
     /// Runs the function if it is still in time. Returns `None` for an unknown ticket, which may have been used.
     async fn begin(
         &self,
-        Begin { ticket, id, within_ms, data }: Begin,
+        Begin { ticket, id, within_ms, data, .. }: Begin,
     ) -> Option<Result<Reply, String>> {
         let (ticket, earlier) = {
             let mut state = self.0.lock();

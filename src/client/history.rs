@@ -24,6 +24,9 @@ use crate::proto::{Backoff, Older, wire::channels::HEADER as CHANNEL};
 /// How long a node may be silent.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
+/// The most messages of a page.
+const MAX_MESSAGES: usize = 1_000;
+
 /// How often the client retries a page, and the pauses in between.
 const RETRIES: u32 = 6;
 const BACKOFF: Backoff = Backoff::from_millis(50, 3_200);
@@ -143,11 +146,24 @@ impl Channel {
 
     /// Fetches the history of a channel whose topic the client had already. Waits while the client is offline.
     pub(super) async fn late_history(&self, end: String) -> Option<OlderMessages> {
+        self.until_answerable().await;
+        self.page_reader(self.hold.late_history, Scope::All).read(Some(end)).await.ok()
+    }
+
+    /// Fetches the longest page that ends `before` another, or else with the last received message. Waits while the
+    /// client is offline.
+    pub(super) async fn whole_page(&self, before: Option<String>) -> Option<OlderMessages> {
+        self.until_answerable().await;
+        let received =
+            || self.shared.read(|it| it.channels.current_position(&self.name, &it.inbox.seen));
+        self.page_reader(MAX_MESSAGES, Scope::All).read(Some(before.or_else(received)?)).await.ok()
+    }
+
+    async fn until_answerable(&self) {
         let can_answer = |machine: &ClientMachine| {
             (machine.is_live() || machine.is_ended() || !self.hold.is_active()).then_some(())
         };
         self.shared.until(can_answer).await;
-        self.page_reader(self.hold.late_history, Scope::All).read(Some(end)).await.ok()
     }
 
     fn page_reader(&self, at_most: usize, scope: Scope) -> PageReader<'_> {

@@ -104,7 +104,7 @@ where
     C: Send + 'static,
 {
     let first = Request { known: None, rows: Rows::newest(window.first_rows) };
-    let (mut subscription, (loaded, map)) =
+    let (mut subscription, (loaded, mut map)) =
         ChannelSubscription::with_first_load(&shared, &topic, first).await?;
     let Loaded { version, state: Some(state), start } = loaded else {
         return Err(SubscribeError::TimedOut);
@@ -123,6 +123,7 @@ where
         page_error: Mutex::default(),
         map: map.is_some().then(MapAnswers::default),
     });
+    inner.handle_unreadable(map.as_mut().and_then(|map| map.unreadable.take()));
     let state = SharedState { inner: Arc::clone(&inner), status };
     tokio::spawn(async move {
         let report = |status| {
@@ -153,6 +154,11 @@ impl<S, C> Clone for SharedState<S, C> {
 }
 
 impl<S, C> Inner<S, C> {
+    /// Returns the version that the application sees. A map has none of its own, so this counts its states.
+    const fn version_of(&self, follower: &Follower<S, C>) -> u64 {
+        if self.map.is_some() { follower.replacements } else { follower.version }
+    }
+
     fn is_of_another_user(&self) -> bool {
         self.channel.shared.read(|machine| machine.current_user.changes()) != self.user
     }

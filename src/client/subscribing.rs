@@ -18,7 +18,7 @@ use super::{
     channels::{ENDED, Hold, Holder},
     errors::{CallError, ListenError, PushError, SubscribeError},
     handle::Client,
-    inbox::{Event, EventSelector, ListenerId, Next, Person, QueuedEvent},
+    inbox::{Event, EventSelector, ListenerId, Next, Person, QueuedEvent, Received},
     outbox::Acknowledgement,
     permits::QueuePermit,
     shared::{InNewSession, Shared, check_length},
@@ -361,6 +361,15 @@ impl Channel {
             self.shared.command(|machine| machine.channels.ask_for_presence(&self.name));
         }
         listener
+    }
+
+    pub(super) fn on_any_message(&self) -> Listener<Message> {
+        Listener::new(self, EventSelector::Messages, |queued, _| match queued.event {
+            Event::Message(Received { id, order, message, .. }) => {
+                Ok(Heard { data: message, id: Some(id), order, from: None })
+            }
+            _ => Err(ListenError::Gap),
+        })
     }
 
     /// Wraps a call for this channel. Fails if the channel has ended or is read-only.

@@ -35,6 +35,8 @@ pub(crate) struct ChannelKind {
     pub(crate) has_transactions: bool,
     /// The names of the handlers that are queries.
     pub(crate) queries: Vec<&'static str>,
+    /// The names of its text streams.
+    pub(crate) streams: Vec<&'static str>,
     /// Loads the shared state.
     pub(crate) load: Option<Loader>,
     /// True if the load learns who the client is, so that it may refuse one whom the guard admits.
@@ -52,6 +54,19 @@ impl ChannelKind {
 
     pub(crate) fn has_query(&self, name: &str) -> bool {
         self.queries.contains(&name)
+    }
+
+    pub(crate) fn has_stream(&self, name: &str) -> bool {
+        self.streams.contains(&name)
+    }
+
+    pub(crate) fn why_no_stream(name: &str) -> String {
+        format!("this channel has no stream \"{name:.64}\": add it with `Channel::stream`")
+    }
+
+    /// Returns the name under which a node lists a stream among the handlers that it announces.
+    pub(crate) fn announced_stream(name: &str) -> String {
+        format!("stream {name}")
     }
 }
 

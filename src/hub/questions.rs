@@ -30,10 +30,14 @@ pub(super) struct OpenQuestions {
 impl OpenQuestions {
     /// Adds a question of this node to a session, and returns its id.
     fn open(&mut self, node: NodeId, session: SessionId, caller: Caller) -> String {
-        self.asked_count += 1;
-        let id = format!("{node}.{}", self.asked_count);
+        let id = self.next_id(node);
         self.open.entry(session).or_default().insert(id.clone(), caller);
         id
+    }
+
+    fn next_id(&mut self, node: NodeId) -> String {
+        self.asked_count += 1;
+        format!("{node}.{}", self.asked_count)
     }
 
     /// Removes an open question, and returns its caller.
@@ -100,6 +104,15 @@ impl Hub {
             return Err(AnswerError::TimedOut { within });
         };
         answer.unwrap_or(Err(AnswerError::NoNode))
+    }
+
+    /// Sends a question whose answer nobody awaits. Does nothing if the session or this node has ended.
+    #[cfg(feature = "live")]
+    pub(crate) fn notify(&self, session: SessionId, message: Message) {
+        let _ = self.try_change(|state, now| {
+            let cause = Cause::question(session, &state.questions.next_id(self.id));
+            state.core.send(session, message, Some(cause), now)
+        });
     }
 }
 

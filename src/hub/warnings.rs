@@ -225,6 +225,8 @@ incidents! {
     PublishRefused, "publish_refused": "refused a backend's message: correct the call, or `EXOSPHERE_PUBLISH_TOPICS`";
     TopicOverflow, "topic_overflow": "a full topic has dropped messages, so readers that lacked them get a gap: publish \
         more slowly, combine small messages, or raise the limit";
+    Streams, "streams": "text streams were dropped before their time, to make room: raise `Limits::logs_bytes` or \
+        `Limits::topics`, or shorten `Builder::streams_kept_for`";
     TopicName, "topic_name": "no page hears this topic, because its name lacks the leading slash of the channel";
     UnservedTopic, "unserved_topic": "a backend has published to a path that no channel or route serves: compare it with \
         the patterns of the `App`";

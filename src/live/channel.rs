@@ -51,6 +51,7 @@ pub struct Channel<S = ()> {
     handlers: Vec<(HandlerInfo, Unbound<S, Outcome>)>,
     load: Option<Unbound<S, Versioned>>,
     version: Option<(Duration, Unbound<S, u64>)>,
+    pub(super) streams: Vec<&'static str>,
     settings: Settings,
     #[cfg(feature = "typescript")]
     pub(super) types: Option<super::typescript::Table>,
@@ -97,6 +98,7 @@ pub(super) struct BoundChannel {
     pub(super) handlers: Vec<(HandlerInfo, Bound<Outcome>)>,
     pub(super) load: Option<Bound<Versioned>>,
     pub(super) version: Option<(Duration, Bound<u64>)>,
+    pub(super) streams: Vec<&'static str>,
     pub(super) settings: Settings,
     #[cfg(feature = "typescript")]
     pub(super) types: Option<super::typescript::Table>,
@@ -140,6 +142,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
             handlers: Vec::new(),
             load: None,
             version: None,
+            streams: Vec::new(),
             settings: Settings { has_constant_guard, ..Settings::default() },
             #[cfg(feature = "typescript")]
             types: None,
@@ -328,6 +331,7 @@ impl<S: Clone + Send + Sync + 'static> Channel<S> {
             handlers: handlers.collect(),
             load: self.load.map(|load| load.bind(state)),
             version: self.version.map(|(every, version)| (every, version.bind(state))),
+            streams: self.streams,
             settings: self.settings,
             #[cfg(feature = "typescript")]
             types: self.types,

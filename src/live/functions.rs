@@ -21,6 +21,7 @@ pub use super::tables::{Transaction, TransactionHandler};
 pub use super::{
     answer::{Answer, Outcome},
     extract::Extract,
+    status::WithStatus,
 };
 
 /// An `async fn` or an async closure with the arguments `A`.

@@ -187,7 +187,10 @@ impl MountedApps {
     /// Adds the channels to what a node announces to its peers.
     pub(crate) fn announce(&self, announcement: &mut Announcement) {
         for channel in &self.channels {
+            let streams = channel.streams.iter().map(|name| ChannelKind::announced_stream(name));
+            let streams = Vec::from_iter(streams);
             let handlers = channel.handlers.iter().map(|(info, _)| info.name);
+            let handlers = handlers.chain(streams.iter().map(String::as_str));
             let has_state = channel.load.is_some() || channel.settings.has_map;
             announcement.catalog.add(&channel.pattern, handlers, has_state);
         }
@@ -287,6 +290,11 @@ impl BoundChannel {
                 return Err(format!("there are two handlers for {name:?}"));
             }
         }
+        if let Some(name) = self.streams.iter().find(|name| !is_valid_stream_name(name)) {
+            return Err(format!(
+                "the stream {name:?} is invalid: a name has 1 to 64 ASCII letters, digits, `_` and `-`"
+            ));
+        }
         if self.version.is_some() && self.load.is_none() {
             return Err("`Channel::version` needs `Channel::load`".to_owned());
         }
@@ -361,6 +369,7 @@ impl BoundChannel {
                 .iter()
                 .any(|(it, _)| it.kind == HandlerKind::Transaction),
             queries: self.queries_and_calls().0,
+            streams: self.streams.clone(),
             load: if settings.has_map {
                 Some(map_loads::loader(target.table.cluster.clone()))
             } else {
@@ -402,6 +411,11 @@ impl BoundChannel {
         ];
         shown.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
     }
+}
+
+fn is_valid_stream_name(name: &str) -> bool {
+    (1..=64).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
 }
 
 fn describe_presence(pattern: &str, listed: usize) -> String {

@@ -12,6 +12,7 @@ mod id_ranges;
 mod lease;
 mod line;
 mod outbox;
+mod own;
 mod reader;
 mod reads;
 mod record;
@@ -57,6 +58,7 @@ use self::{
     turns::Turns,
 };
 pub use self::{
+    own::OwnTx,
     savepoint::Savepoint,
     schema::{SCHEMA, SchemaError, install},
     tx::Tx,

@@ -4,8 +4,10 @@
 //! them, which schemars describes as serde reads and writes them.
 
 mod file;
+mod flattened;
 mod schema;
 mod signatures;
+mod topics;
 mod typed;
 
 use std::{
@@ -49,6 +51,7 @@ impl<S> App<S> {
     }
 
     /// Returns a TypeScript module with a table for each [typed](super::Channel::typed) channel, and the types in them.
+    /// Each table has a function that makes its topics, as `tickets({ tenant })` for `Tickets`.
     ///
     /// If a page may send a type in another form than it receives, that form's name ends with `Input`. For example, it
     /// may leave out a field that is an `Option`.
@@ -88,6 +91,8 @@ pub(super) struct Table {
     handlers: BTreeMap<&'static str, HandlerTypes>,
     events: BTreeMap<&'static str, Type>,
     questions: BTreeMap<&'static str, QuestionTypes>,
+    /// Those of each stream's parts that are JSON.
+    streams: BTreeMap<&'static str, Type>,
     /// The shared state, or one value of the map.
     state: Option<Type>,
 }

@@ -11,6 +11,9 @@
 //! The device has made its note before the node computed the time that is left. So it never begins after the timeout,
 //! however long a message travels, and no clocks are compared. Only one device gets the second round, and a ticket
 //! counts once.
+//!
+//! While it waits for the answer, the node may repeat `Begin` without any time left. A page that has replaced the one
+//! with the ticket replies `Abandoned`. If the repeat says that the question is withdrawn, the page aborts its work.
 
 use std::{fmt, marker::PhantomData};
 
@@ -87,6 +90,9 @@ pub(crate) struct Begin {
     pub(crate) id: String,
     pub(crate) within_ms: u64,
     pub(crate) data: Box<RawValue>,
+    /// True if nobody waits for the answer any more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) withdrawn: bool,
 }
 
 /// What a device replies.
@@ -100,5 +106,7 @@ pub(crate) enum Reply {
     Late,
     /// The device has begun this question with other data, for an earlier run. It does not begin again.
     OtherData,
+    /// The page that had the ticket is gone. It may have begun.
+    Abandoned,
     Answer(Box<RawValue>),
 }

@@ -44,6 +44,9 @@ const MAX_FINISH_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// How long a drain waits for the responses of the last handlers to be written.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a drain at the default pace waits for streams. A supervisor is to allow 60 s in all.
+const STREAMS_TIMEOUT: Duration = Duration::from_secs(50);
+
 const DRAINING: &str = "this node is draining: connect to another node";
 
 /// For how many topics a shutdown logs the pushes that it strands.
@@ -71,7 +74,7 @@ impl Node {
     /// The drain waits for the [streams](crate::TextStream) that this node writes, within its pace. With
     /// `Pace::Grace`, it waits until five sixths of the grace period have passed. It waits as long, and at least 10 s, for
     /// the pushes that its handlers are running, and for silent peers if none of them has all its messages. At the
-    /// default pace, it also waits for each running handler of an `App`, which is cancelled after 25 s.
+    /// default pace, it waits 50 s for streams, and for each running handler of an `App`, which is cancelled after 25 s.
     ///
     /// Under a licence, the node hands its seat on at once. If no other node serves, it waits as long for one that
     /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients.
@@ -159,11 +162,6 @@ impl Node {
             sleep(COUNT_CONNECTIONS_EVERY).await;
         }
         let time_left = drain_time_budget(pace).saturating_sub(clock::now() - began);
-        let _ = timeout(time_left, hub.until_no_writers()).await;
-        if let streams @ 1.. = hub.writers() {
-            warn!(streams, "drain timed out: streams that are still being written may fail");
-        }
-        let time_left = drain_time_budget(pace).saturating_sub(clock::now() - began);
         let end = clock::now() + time_left.clamp(MIN_FINISH_TIMEOUT, MAX_FINISH_TIMEOUT);
         // The shutdown closes the ports. A balancer then takes the node for dead, and may cut its requests.
         let requests = timeout(SHUTDOWN_STEP, connection_limit.open_requests.finished());
@@ -173,7 +171,20 @@ impl Node {
             let _ = timeout(HANDLER_TIME_LIMIT, hub.app_runs().wait()).await;
             let _ = timeout(ANSWER_TIMEOUT, connection_limit.open_requests.finished()).await;
         }
-        self.shut_down(end).await;
+        // The last handlers may have started streams.
+        let has_streams = hub.writers() > 0;
+        self.finish_streams(stream_patience(pace).saturating_sub(clock::now() - began)).await;
+        self.shut_down(if has_streams { end.max(clock::now() + MIN_FINISH_TIMEOUT) } else { end })
+            .await;
+    }
+
+    /// Waits until this node writes no stream, at most for `time_left`.
+    async fn finish_streams(&self, time_left: Duration) {
+        let hub = &self.inner.hub;
+        let _ = timeout(time_left, hub.until_no_writers()).await;
+        if let streams @ 1.. = hub.writers() {
+            warn!(streams, "drain timed out: streams that are still being written may fail");
+        }
     }
 
     /// Waits while all peers are catching up, because they would refuse the clients, but only until `end`. Returns how
@@ -297,6 +308,11 @@ fn waiting_pushes(core: &Core) -> BTreeMap<String, usize> {
 }
 
 /// Returns how long after its start a drain waits for the streams that its node writes.
+fn stream_patience(pace: Pace) -> Duration {
+    if pace == Pace::default() { STREAMS_TIMEOUT } else { drain_time_budget(pace) }
+}
+
+/// Returns how long after its start a drain waits for clients and pushes.
 fn drain_time_budget(pace: Pace) -> Duration {
     match pace {
         Pace::Grace(time) => time / 6 * 5, // The rest is for the hand-over.

@@ -26,6 +26,7 @@ impl Node {
     /// Starts the tasks of the database, if there is one.
     pub(super) fn start_database(&self) {
         let Some(database) = self.inner.database.clone() else { return };
+        self.cluster().directory().database.get_or_init(|| Arc::clone(&database) as _);
         let relay = Relay::new(Arc::clone(&database), self.cluster());
         let hub = Arc::clone(&self.inner.hub);
         let inner = Arc::downgrade(&self.inner);

@@ -80,6 +80,10 @@ pub(super) async fn watch(hub: Arc<Hub>, settings: MemberSettings) {
                  `Channel::rate` or `Builder::rate_limit`"
             );
         }
+        if let Some(stream) = hub.with(|core, _| core.take_evicted_stream()) {
+            let why = "its stream was dropped last";
+            hub.warnings().note(Incident::Streams, crate::proto::streams::owner(&stream), why);
+        }
         let evicted = hub.read(|core| core.replica().evicted_keys());
         if let Some(keys) = key_evictions.update_total(evicted, WARN_EVERY, clock::now()) {
             warn!(

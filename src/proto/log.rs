@@ -11,6 +11,7 @@ pub(super) mod last_dropped;
 pub(super) mod pattern;
 pub(super) mod published_keys;
 pub(super) mod recipients;
+pub(crate) mod streams;
 pub(super) mod topic_log;
 pub(super) mod topics;
 pub(super) mod version;

@@ -130,6 +130,8 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/state/kept.js"),
     include_str!("script/parts/state/map.js"),
     include_str!("script/parts/state/optimistic.js"),
+    include_str!("script/parts/streams.js"),
+    include_str!("script/parts/streams/assembly.js"),
     include_str!("script/parts/answering.js"),
     include_str!("script/parts/queries.js"),
     include_str!("script/parts/http.js"),

@@ -135,10 +135,16 @@ mod long {
     }
 
     /// Goal: the manual's component shows an answer exactly, through a reload and a kill of the reader's node behind a plain
-    /// nginx. The example's own page learns that a stream was stopped, and that its writer has died.
+    /// nginx.
     #[tokio::test]
     #[ignore = "full tier: other software"]
     async fn a_page_shows_a_streamed_answer_exactly_through_a_reload_and_a_kill() {
+        drive("ai-sdk", "ai_sdk").await;
+    }
+
+    #[tokio::test]
+    #[ignore = "full tier: other software"]
+    async fn pages_and_hooks_follow_a_stream_and_end_their_questions_through_reloads_and_kills() {
         drive("answers", "answers").await;
     }
 

@@ -34,6 +34,10 @@ mod second_runs;
 mod sign_in;
 #[cfg(feature = "sim")]
 mod slow_guards;
+#[cfg(feature = "sim")]
+mod statuses;
+#[cfg(all(feature = "control", feature = "sim"))]
+mod streams;
 #[cfg(all(feature = "sim", feature = "tables"))]
 mod tables;
 mod tokens;

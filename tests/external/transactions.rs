@@ -5,6 +5,7 @@ mod effects;
 mod faults;
 mod guide;
 mod locks;
+mod own;
 mod queries;
 mod relay;
 mod released;

@@ -1,6 +1,8 @@
 //! The generated TypeScript types. These tests keep two files of `tests/clients/types` current: the types of an
 //! application, and what serde makes of some values. `npm run check` then compares those with a page that uses them.
 
+mod agreement;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -129,6 +131,7 @@ fn app() -> App {
         .on("rename", async |_: Tx, title: Trimmed| Ok(title.0))
         .on_read("new", async |_: Data<Option<Color>>| Ok(()))
         .query("search", async |_: Tx, _: Data<String>| Ok(Vec::<Task>::new()))
+        .stream::<Color>("summary")
         .emits(ADDED)
         .emits(ZOO);
     let hall = App::new().channel("/hall", Channel::new(anyone).typed("Hall").map::<Color>());

@@ -8,7 +8,7 @@ x-node: &node
     context: ../../.. # The top of your project.
     dockerfile: examples/notifications/deploy/Dockerfile
   restart: unless-stopped
-  stop_grace_period: 60s # A drain moves the clients within 20 s, and their last handlers may run for 25 s more.
+  stop_grace_period: 60s # A drain moves the clients within 20 s, and waits up to 50 s for handlers and streams.
   # `up --wait` waits for this check. The image has no curl.
   healthcheck:
     test: ["CMD", "bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/8080 && printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3 && grep -q '^HTTP/1.. 200' <&3"]

@@ -68,7 +68,7 @@ spec:
   template:
     metadata: { labels: { app: notifications } }
     spec:
-      terminationGracePeriodSeconds: 65 # 5 for `preStop`, 20 for the clients, 25 for their last handlers, and a reserve.
+      terminationGracePeriodSeconds: 65 # 5 for `preStop`, 50 for clients, handlers and streams, and a reserve.
       automountServiceAccountToken: false
       topologySpreadConstraints:
         - maxSkew: 1

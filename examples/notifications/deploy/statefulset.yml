@@ -16,7 +16,7 @@ spec:
   template:
     metadata: { labels: { app: notifications } }
     spec:
-      terminationGracePeriodSeconds: 65 # 5 for `preStop`, 20 for the clients, 25 for their last handlers, and a reserve.
+      terminationGracePeriodSeconds: 65 # 5 for `preStop`, 50 for clients, handlers and streams, and a reserve.
       automountServiceAccountToken: false
       # A new volume belongs to root. This gives it to the image's user.
       securityContext: { fsGroup: 65534, fsGroupChangePolicy: OnRootMismatch }

@@ -1,7 +1,4 @@
-//! The messages in the topic of a stream, and the run that they add up to.
-
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+//! Publishes the messages of a stream, and finds the run that they add up to.
 
 use crate::{
     api::{
@@ -9,68 +6,14 @@ use crate::{
         topic::{PublishError, Topic},
     },
     id::{MessageId, NodeId},
-    message::Message,
+    message::{
+        Message,
+        stream::{EntryKind, Merged, StreamEntry},
+    },
     proto::{Older, Position, Recipients},
 };
 
-/// How a stream has ended.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(tag = "end", content = "reason", rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum StreamEnd {
-    /// The writer has written all that it wanted to.
-    Finished,
-    /// The writer has failed or was dropped, its node is gone, or a limit has removed a part. Readers see the reason.
-    Failed(String),
-    /// Somebody has stopped the stream, or has started it again.
-    Stopped,
-}
-
-/// One message of a stream.
-#[derive(Debug, Deserialize, Serialize)]
-pub(super) struct StreamEntry {
-    /// The run that it belongs to. A later run has a higher number.
-    pub(super) run: u64,
-    #[serde(flatten)]
-    pub(super) step: EntryKind,
-    /// The parts that are JSON, by their places in the step. The step has an empty text for each.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) json: Vec<(usize, Value)>,
-    /// Set in a start if the writer publishes the end when it is stopped or replaced. Stores of 0.1.0 lack this.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) ends_itself: bool,
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum EntryKind {
-    /// The run begins, and its writer is on this node.
-    Start(String),
-    /// The number of the first of some parts, and those parts.
-    Parts(usize, Vec<String>),
-    End(StreamEnd),
-    Notice(WriterNotice),
-}
-
-/// A notice from others to the writer of a run. It is not a part of the run.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum WriterNotice {
-    /// The writer is to end the run as stopped.
-    Stop,
-    /// A reader has taken the writer's node for gone.
-    Gone,
-}
-
-pub(super) fn writer_gone_failure() -> StreamEnd {
-    StreamEnd::Failed("the writer's node is gone".to_owned())
-}
-
 impl StreamEntry {
-    pub(super) const fn new(run: u64, step: EntryKind) -> Self {
-        Self { run, ends_itself: matches!(step, EntryKind::Start(_)), step, json: Vec::new() }
-    }
-
     /// Returns `None` for a message that something else has published to the topic.
     pub(super) fn of(message: &PublishedMessage) -> Option<Self> {
         message.message.parse_json().ok()
@@ -109,6 +52,8 @@ pub(super) struct StreamRun {
     /// See [`StreamEntry::ends_itself`].
     pub(super) ends_itself: bool,
     has_ended: bool,
+    /// True if its merged text is complete, and so stands for all its other entries.
+    pub(super) is_merged: bool,
     /// The ends of the pages that have its entries, the latest first.
     page_ends: Vec<Position>,
     /// The position behind its entries.
@@ -132,34 +77,48 @@ impl StreamRun {
         let end = page.end.clone();
         let mut run = Self { end, ..Self::default() };
         loop {
-            for StreamEntry { run: number, step, ends_itself, .. } in page
-                .messages
-                .iter()
-                .rev()
-                .filter_map(|kept| StreamEntry::parse_without_parts(&kept.message))
-            {
-                if number > max_run_number || matches!(step, EntryKind::Notice(_)) {
-                    continue;
-                }
-                if number > run.number {
-                    (run.number, run.writer, run.has_ended) = (number, None, false);
-                }
-                match step {
-                    _ if number < run.number => {}
-                    EntryKind::Start(node) => {
-                        run.writer = node.parse().ok();
-                        run.ends_itself = ends_itself;
-                    }
-                    EntryKind::Parts(..) | EntryKind::Notice(_) => {}
-                    EntryKind::End(_) => run.has_ended = true,
+            for kept in page.messages.iter().rev() {
+                if let Some(entry) = StreamEntry::parse_without_parts(&kept.message)
+                    && entry.run <= max_run_number
+                {
+                    run.handle_earlier(entry, kept.id.origin);
                 }
             }
             run.page_ends.push(page.end);
-            // Only the run's start names its writer, so a known writer means that the start was found.
+            // A known writer means that the run's beginning was found.
             if run.writer.is_some() || page.older != Older::Kept {
                 return (run.number > 0).then_some(run);
             }
             page = topic.history(Some(&page.start), PAGE_ENTRIES);
+        }
+    }
+
+    /// Handles an entry of the node `origin` that precedes all that were handled.
+    fn handle_earlier(&mut self, entry: StreamEntry, origin: NodeId) {
+        if entry.run < self.number || matches!(entry.step, EntryKind::Notice(_)) {
+            return;
+        }
+        if entry.run > self.number {
+            self.number = entry.run;
+            self.writer = None;
+            self.has_ended = false;
+            self.is_merged = false;
+        }
+        match entry.step {
+            EntryKind::Start(node) => {
+                self.writer = node.parse().ok();
+                self.ends_itself = entry.ends_itself;
+            }
+            EntryKind::Parts(..) | EntryKind::Notice(_) => {}
+            EntryKind::End(_) => self.has_ended = true,
+            EntryKind::Merged(Merged { end, first, .. }) => {
+                self.has_ended = true;
+                self.is_merged |= end.is_some();
+                if self.is_merged && first == 0 {
+                    self.writer = Some(origin);
+                    self.ends_itself = true;
+                }
+            }
         }
     }
 
@@ -170,7 +129,8 @@ impl StreamRun {
     /// Returns the entries, the first one first. They stay in the topic's history until they are taken, so a reader
     /// that takes nothing costs little.
     pub(super) fn into_entries(self, topic: Topic) -> Backlog {
-        Backlog { topic, page_ends: self.page_ends, page: Vec::new().into_iter() }
+        let Self { page_ends, is_merged, has_ended, .. } = self;
+        Backlog { topic, page_ends, page: Vec::new().into_iter(), is_merged, has_end: has_ended }
     }
 }
 
@@ -180,6 +140,10 @@ pub(super) struct Backlog {
     topic: Topic,
     page_ends: Vec<Position>,
     page: std::vec::IntoIter<PublishedMessage>,
+    /// True if only merged entries are returned. The others may be dropped at any moment.
+    pub(super) is_merged: bool,
+    /// True if the run had ended.
+    pub(super) has_end: bool,
 }
 
 impl Iterator for Backlog {
@@ -188,7 +152,9 @@ impl Iterator for Backlog {
     /// Returns the next kept entry of the text stream, oldest first. Loads the next page of the history when needed.
     fn next(&mut self) -> Option<StreamEntry> {
         loop {
-            if let Some(entry) = self.page.find_map(|message| StreamEntry::of(&message)) {
+            let mut entries = self.page.by_ref().filter_map(|message| StreamEntry::of(&message));
+            let is_merged = |entry: &StreamEntry| matches!(entry.step, EntryKind::Merged(_));
+            if let Some(entry) = entries.find(|entry| !self.is_merged || is_merged(entry)) {
                 return Some(entry);
             }
             let end = self.page_ends.pop()?;

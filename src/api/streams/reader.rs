@@ -3,7 +3,7 @@
 //! A *piece* is a decoded part, or the end.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
 };
 
@@ -11,9 +11,8 @@ use serde_json::Value;
 
 use super::{
     TextStream,
-    entry::{
-        Backlog, EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone_failure,
-    },
+    entry::{Backlog, StreamRun},
+    merging::parts_of,
 };
 use crate::{
     api::{
@@ -23,6 +22,7 @@ use crate::{
     },
     base::clock,
     id::NodeId,
+    message::stream::{EntryKind, StreamEnd, StreamEntry, WriterNotice},
     proto::{Act, Core, StartAt},
 };
 
@@ -71,6 +71,8 @@ struct RunDecoder {
     parts: usize,
     decoded_pieces: VecDeque<Piece>,
     has_ended: bool,
+    /// True if parts are missing before the last entry.
+    has_hole: bool,
     /// See [`StreamEntry::ends_itself`].
     ends_itself: bool,
     /// True if some reader has published [`WriterNotice::Gone`].
@@ -117,7 +119,28 @@ impl TextStream {
     /// within `GONE_FOR`. Returns true if the writer is unknown.
     pub(super) async fn has_writer(&self, run: &StreamRun) -> bool {
         let Some(writer) = run.writer else { return true }; // Its start is no longer kept.
-        let mut members = self.cluster.members();
+        self.has_member(writer).await
+    }
+
+    /// Publishes a notice if the stream is being written by a node that is gone. Clients cannot see that themselves.
+    pub(crate) async fn report_gone_writer(&self) {
+        let open_run = || {
+            self.topic.hub.read(|core| {
+                core.replica().topics().by_name(self.topic.name())?.log.stream.as_ref()?.open_run()
+            })
+        };
+        if let Some((run, writer)) = open_run()
+            && !self.has_member(writer).await
+            && open_run() == Some((run, writer))
+        {
+            let notice = StreamEntry::new(run, EntryKind::Notice(WriterNotice::Gone));
+            let _ = notice.publish(&self.topic); // The next check tries again.
+        }
+    }
+
+    /// Returns whether a node is a member of the cluster, or becomes one within `GONE_FOR`.
+    async fn has_member(&self, writer: NodeId) -> bool {
+        let mut members = self.members.renewed();
         let appears = async {
             while members.current().get(writer).is_none() {
                 members.changed().await?;
@@ -167,7 +190,7 @@ impl TextStream {
             decoder.end(StreamEnd::Stopped);
         }
         let writer =
-            WriterNode { id: latest.writer, members: self.cluster.members(), gone_since: None };
+            WriterNode { id: latest.writer, members: self.members.renewed(), gone_since: None };
         let entries = self.topic.subscribe(StartAt::Position(latest.end.clone()));
         let backlog = Some(latest.into_entries(self.topic.clone()));
         StreamReader { topic: self.topic.clone(), decoder, backlog, entries, writer }
@@ -210,7 +233,7 @@ impl StreamReader {
                     }
                 }
                 () = self.writer.until_gone() => {
-                    self.decoder.end(writer_gone_failure());
+                    self.decoder.end(StreamEnd::writer_gone());
                     if !self.decoder.has_gone_notice {
                         let notice = StreamEntry::new(self.decoder.run, EntryKind::Notice(WriterNotice::Gone));
                         let _ = notice.publish(&self.topic); // This node may be shutting down.
@@ -237,42 +260,65 @@ impl StreamReader {
     /// Decodes entries from the history until a piece of the text stream is available, and returns whether one is. If
     /// the start of the stream is no longer kept, the stream fails at the end of the history.
     pub(super) fn try_decode_piece(&mut self) -> bool {
-        while self.decoder.decoded_pieces.is_empty()
-            && !self.decoder.has_ended
-            && let Some(backlog) = &mut self.backlog
-        {
+        while self.decoder.decoded_pieces.is_empty() && !self.decoder.has_ended {
+            if self.decoder.has_hole {
+                self.turn_to_merged_text();
+                continue;
+            }
+            let Some(backlog) = &mut self.backlog else { break };
             match backlog.next() {
                 Some(entry) => self.decoder.handle(entry),
-                None if self.writer.id.is_none() => self.decoder.end(not_kept_failure()),
+                None if self.writer.id.is_none() || backlog.has_end => self.decoder.has_hole = true,
                 None => self.backlog = None,
             }
         }
         !self.decoder.decoded_pieces.is_empty()
     }
+
+    /// Goes on in the run's merged text, because parts have been dropped. Fails the stream if that does not help.
+    fn turn_to_merged_text(&mut self) {
+        let number = self.decoder.run;
+        let has_tried = self.backlog.as_ref().is_some_and(|backlog| backlog.is_merged);
+        let run = StreamRun::up_to(number, &self.topic);
+        match run.filter(|run| run.number == number && run.is_merged && !has_tried) {
+            Some(run) => self.backlog = Some(run.into_entries(self.topic.clone())),
+            None => self.decoder.end(StreamEnd::not_kept()),
+        }
+        self.decoder.has_hole = false;
+    }
 }
 
 impl RunDecoder {
     /// Turns an entry into ready pieces, or ends the run. Skips other runs' parts and repeated parts.
-    fn handle(&mut self, StreamEntry { run, step, mut json, .. }: StreamEntry) {
+    fn handle(&mut self, StreamEntry { run, step, json, count, .. }: StreamEntry) {
         match step {
             _ if self.has_ended || run < self.run => {}
             _ if run > self.run && self.ends_itself => {}
             _ if run > self.run => self.end(StreamEnd::Stopped),
             EntryKind::Start(_) | EntryKind::Notice(WriterNotice::Stop) => {}
             EntryKind::Notice(WriterNotice::Gone) => self.has_gone_notice = true,
-            EntryKind::Parts(first, _) if first > self.parts => self.end(not_kept_failure()),
-            EntryKind::Parts(first, parts) => {
-                for (at, part) in parts.into_iter().enumerate().skip(self.parts - first) {
-                    self.decoded_pieces.push_back(
-                        match json.iter_mut().find(|(place, _)| *place == at) {
-                            Some((_, value)) => Piece::Json(value.take()),
-                            None => Piece::Event(StreamEvent::Part(part)),
-                        },
-                    );
-                    self.parts += 1;
+            EntryKind::Parts(first, parts) => self.handle_parts(first, parts, json),
+            EntryKind::End(_) if count > Some(self.parts) => self.has_hole = true,
+            EntryKind::End(end) => self.end(end),
+            EntryKind::Merged(merged) => {
+                self.handle_parts(merged.first, parts_of(&merged, &json), json);
+                if let Some(end) = merged.end.filter(|_| !self.has_hole) {
+                    self.end(end);
                 }
             }
-            EntryKind::End(end) => self.end(end),
+        }
+    }
+
+    fn handle_parts(&mut self, first: usize, parts: Vec<String>, json: Vec<(usize, Value)>) {
+        let Some(known) = self.parts.checked_sub(first) else {
+            self.has_hole = true;
+            return;
+        };
+        let mut json = BTreeMap::from_iter(json);
+        for (at, part) in parts.into_iter().enumerate().skip(known) {
+            let text = Piece::Event(StreamEvent::Part(part));
+            self.decoded_pieces.push_back(json.remove(&at).map_or(text, Piece::Json));
+            self.parts += 1;
         }
     }
 
@@ -281,10 +327,6 @@ impl RunDecoder {
             self.decoded_pieces.push_back(Piece::Event(StreamEvent::End(end)));
         }
     }
-}
-
-fn not_kept_failure() -> StreamEnd {
-    StreamEnd::Failed("a part of the stream is no longer kept".to_owned())
 }
 
 impl WriterNode {
@@ -346,8 +388,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_part_or_a_later_run_ends_the_reader() {
-        assert_eq!(events(0, vec![(5, parts(1, "b"))]), [StreamEvent::End(not_kept_failure())]);
+    fn nothing_follows_a_missing_part_and_a_later_run_ends_the_reader() {
+        assert_eq!(events(0, vec![(5, parts(1, "b"))]), []);
         assert_eq!(events(0, vec![(6, parts(0, "a"))]), [StreamEvent::End(StreamEnd::Stopped)]);
     }
 }

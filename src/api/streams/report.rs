@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{
-    STREAMS, StreamEnd,
-    entry::{EntryKind, StreamEntry, writer_gone_failure},
+use crate::{
+    api::reports::StreamReport,
+    id::NodeId,
+    message::stream::{EntryKind, Merged, StreamEnd, StreamEntry},
+    proto::{
+        self,
+        streams::{CHANNEL_STREAMS, STREAMS, channel_and_name},
+    },
 };
-use crate::{api::reports::StreamReport, id::NodeId, proto};
 
 /// How much of the end of a text is shown, in bytes.
 const MAX_TEXT_BYTES: usize = 64 << 10;
@@ -26,6 +30,7 @@ impl KeptRun {
     /// from a start to its end. `None` if the log has no run.
     pub(crate) fn latest(log: Vec<Arc<proto::Entry>>) -> Option<Self> {
         let mut latest = Self { number: 0, messages: Vec::new(), end: None };
+        let mut merged = Vec::new();
         for kept in log {
             let Some(StreamEntry { run, step, .. }) =
                 StreamEntry::parse_without_parts(kept.message())
@@ -37,11 +42,23 @@ impl KeptRun {
             }
             if run > latest.number {
                 latest = Self { number: run, messages: Vec::new(), end: None };
+                merged.clear();
             }
-            if run == latest.number && latest.end.is_none() {
-                latest.messages.push(kept);
-                if let EntryKind::End(end) = step {
-                    latest.end = Some(end);
+            match step {
+                _ if run < latest.number => {}
+                EntryKind::Merged(Merged { end, .. }) => {
+                    merged.push(kept);
+                    if end.is_some() || latest.messages.is_empty() {
+                        latest.messages.clone_from(&merged);
+                        latest.end = end;
+                    }
+                }
+                _ if latest.end.is_some() => {}
+                step => {
+                    latest.messages.push(kept);
+                    if let EntryKind::End(end) = step {
+                        latest.end = Some(end);
+                    }
                 }
             }
         }
@@ -53,7 +70,7 @@ impl KeptRun {
     pub(crate) fn report(&self, is_alive: impl Fn(NodeId) -> bool) -> StreamReport {
         let first = &self.messages[0];
         let writer = first.id().origin;
-        let end = self.end.clone().or_else(|| (!is_alive(writer)).then(writer_gone_failure));
+        let end = self.end.clone().or_else(|| (!is_alive(writer)).then(StreamEnd::writer_gone));
         let (state, reason) = match end {
             None => ("running", None),
             Some(StreamEnd::Finished) => ("finished", None),
@@ -88,6 +105,10 @@ impl KeptRun {
                     pieces.push(parts.concat())
                 }
                 Ok(StreamEntry { step: EntryKind::Start(_), .. }) => has_start = true,
+                Ok(StreamEntry { step: EntryKind::Merged(merged), .. }) => {
+                    has_start = merged.first == 0;
+                    pieces.push(merged.text);
+                }
                 _ => {}
             }
         }
@@ -97,8 +118,12 @@ impl KeptRun {
     }
 }
 
-/// Returns the name of the text stream that has this topic. Unescapes a leading slash or percent sign.
+/// Returns the name of the text stream that has this topic. Unescapes a leading slash or percent sign. The name of a
+/// channel's stream begins with that channel.
 fn name_of(topic: &str) -> String {
+    if channel_and_name(topic).is_some() {
+        return topic[CHANNEL_STREAMS.len()..].to_owned();
+    }
     let name = topic.strip_prefix(STREAMS).unwrap_or(topic);
     match name.split_at_checked(3) {
         Some(("%2F", rest)) => format!("/{rest}"),

@@ -13,8 +13,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Frame;
 use serde_json::{Value, json};
 
-use super::{StreamEnd, StreamEvent, StreamReader, TextStream, reader::Piece};
-use crate::base::clock;
+use super::{StreamEvent, StreamReader, TextStream, reader::Piece};
+use crate::{base::clock, message::stream::StreamEnd};
 
 /// How often a silent stream sends something. Proxies then keep it open, and a page can tell it from a dead connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);

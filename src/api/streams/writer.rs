@@ -4,6 +4,7 @@
 //! *notice* is an entry that others address to the writer.
 
 use std::{
+    mem,
     sync::{Arc, atomic::Ordering},
     time::{Duration, UNIX_EPOCH},
 };
@@ -14,10 +15,7 @@ use thiserror::Error;
 use tokio::sync::{mpsc, watch};
 use tracing::Span;
 
-use super::{
-    StreamEvent, TextStream,
-    entry::{EntryKind, StreamEnd, StreamEntry, StreamRun, WriterNotice, writer_gone_failure},
-};
+use super::{StreamEvent, TextStream, entry::StreamRun, merging::Merger};
 use crate::{
     api::{
         members::Members,
@@ -25,7 +23,8 @@ use crate::{
         topic::{PublishError, Receipt, Topic},
     },
     base::clock,
-    id::NodeId,
+    id::{MessageId, NodeId},
+    message::stream::{EntryKind, StreamEnd, StreamEntry, WriterNotice},
     proto::{Act, MemberState, Reach, StartAt},
 };
 
@@ -40,7 +39,7 @@ const MAX_BYTES: usize = 8 << 20;
 
 /// The longest part, and the size from which no more parts are added to a message, in bytes. Twice this fits
 /// into a message even if each byte is escaped.
-const PART_BYTES: usize = 64 << 10;
+pub(super) const PART_BYTES: usize = 64 << 10;
 
 /// The longest part of JSON, in bytes. It fits into a message beside the texts.
 const JSON_BYTES: usize = 512 << 10;
@@ -88,7 +87,7 @@ pub enum StreamError {
     /// Somebody has stopped the stream, or has started it again.
     #[error("the stream was stopped")]
     Stopped,
-    /// The stream is too long, or this node is shutting down.
+    /// The stream is too long or unknown, or this node is shutting down.
     #[error("the stream has failed: {0}")]
     Failed(String),
 }
@@ -124,7 +123,8 @@ impl TextStream {
         let (end, ended) = watch::channel(None);
         let task = WriterTask {
             topic: self.topic.clone(),
-            members: self.cluster.members(),
+            members: self.members.renewed(),
+            merger: Merger::default(),
             run,
             published_parts: 0,
             published_messages: 0,
@@ -137,7 +137,7 @@ impl TextStream {
         });
         // Otherwise a reader on another node could take the run before for the latest.
         let receipt = Receipt::new(id, Arc::clone(hub));
-        let others = self.cluster.members().with_unannounced().members().len().saturating_sub(1);
+        let others = self.members.with_unannounced().members().len().saturating_sub(1);
         let _ = tokio::time::timeout(KNOWN_TIMEOUT, receipt.stored(others)).await; // A node may just have died.
         hub.secure(Reach::Copies).await?;
         Ok(StreamWriter { run, commands, ended })
@@ -186,7 +186,7 @@ impl TextStream {
     /// Returns whether this node drains, and only its streams keep it running.
     fn is_about_to_stop(&self) -> bool {
         let hub = &self.topic.hub;
-        let members = self.cluster.members().with_unannounced();
+        let members = self.members.with_unannounced();
         members.get(hub.id()).is_some_and(|own| own.state() == MemberState::Draining)
             && hub.attachment_count() == 0
             && hub.runs() == 0
@@ -218,7 +218,7 @@ impl TextStream {
         Ok(match tokio::time::timeout(ANSWER_TIMEOUT, self.end_of(run)).await.ok().flatten() {
             Some(end) => end == StreamEvent::End(StreamEnd::Stopped),
             // A writer that is only slow will still stop. One whose node has died meanwhile has failed.
-            None => self.cluster.members().with_unannounced().get(writer).is_some(),
+            None => self.members.with_unannounced().get(writer).is_some(),
         })
     }
 }
@@ -362,6 +362,8 @@ fn shutting_down() -> StreamEnd {
 struct WriterTask {
     topic: Topic,
     members: Members,
+    /// Has all published parts.
+    merger: Merger,
     run: u64,
     /// How much was published.
     published_parts: usize,
@@ -393,7 +395,7 @@ impl WriterTask {
             };
             let first_command = tokio::select! {
                 biased;
-                end = ended_elsewhere(self.run, &mut stream_entries, was_paused) => break end,
+                end = self.ended_elsewhere(&mut stream_entries, was_paused) => break end,
                 command = tokio::time::timeout(AWAKE_EVERY, next) => command,
             };
             self.until_writable().await;
@@ -401,7 +403,7 @@ impl WriterTask {
                 let known_paused = || true;
                 tokio::select! {
                     biased;
-                    end = ended_elsewhere(self.run, &mut stream_entries, known_paused) => break end,
+                    end = self.ended_elsewhere(&mut stream_entries, known_paused) => break end,
                     () = self.wait_for_peers(peers) => {}
                 }
             }
@@ -412,10 +414,9 @@ impl WriterTask {
             next_batch_at = clock::now() + BATCH_FOR + SLOWER_EACH * self.published_messages;
         };
         self.until_writable().await;
-        let entry = StreamEntry::new(self.run, EntryKind::End(end.clone()));
-        let end = match entry.publish(&self.topic) {
-            Ok(_) if self.topic.hub.until_safe(Reach::Copies).await.is_ok() => end,
-            Ok(_) => StreamEnd::Failed(PublishError::NotSafe.to_string()),
+        let end = match self.publish_end(&end) {
+            Ok(()) if self.topic.hub.until_safe(Reach::Copies).await.is_ok() => end,
+            Ok(()) => StreamEnd::Failed(PublishError::NotSafe.to_string()),
             Err(_) => shutting_down(),
         };
         let counters = self.topic.hub.counters();
@@ -428,6 +429,24 @@ impl WriterTask {
         end
     }
 
+    /// Publishes the end, and then the merged text.
+    fn publish_end(&mut self, end: &StreamEnd) -> Result<(), PublishError> {
+        let entry = StreamEntry::new(self.run, EntryKind::End(end.clone()));
+        StreamEntry { count: Some(self.published_parts), ..entry }.publish(&self.topic)?;
+        for entry in mem::take(&mut self.merger).into_entries(self.run, end.clone()) {
+            if entry.publish(&self.topic).is_err() {
+                break; // The parts stay.
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes an entry without parts, which shows that the writer is there.
+    fn publish_probe(&self) -> Result<MessageId, PublishError> {
+        let probe = StreamEntry::new(self.run, EntryKind::Parts(self.published_parts, Vec::new()));
+        probe.publish(&self.topic).map(|(id, _)| id)
+    }
+
     /// Waits while this node has stopped. A writer that failed then could not even publish its end.
     async fn until_writable(&self) {
         let hub = &self.topic.hub;
@@ -437,8 +456,7 @@ impl WriterTask {
     /// Publishes an empty entry as a probe. Waits until `peers` other nodes have stored it and this node has caught up
     /// with them, at most for `ANSWER_TIMEOUT`.
     async fn wait_for_peers(&self, peers: usize) {
-        let probe = StreamEntry::new(self.run, EntryKind::Parts(self.published_parts, Vec::new()));
-        let Ok((id, _)) = probe.publish(&self.topic) else { return };
+        let Ok(id) = self.publish_probe() else { return };
         let probe_stored = self
             .topic
             .hub
@@ -483,40 +501,44 @@ impl WriterTask {
         if self.published_messages >= MAX_MESSAGES || self.published_bytes >= MAX_BYTES {
             return Some(StreamEnd::Failed("the stream is too long".to_owned()));
         }
-        let first = self.published_parts;
-        (self.published_parts, self.published_messages) =
-            (first + parts.len(), self.published_messages + 1);
-        match (StreamEntry { json, ..StreamEntry::new(self.run, EntryKind::Parts(first, parts)) })
-            .publish(&self.topic)
-        {
+        let next = self.published_parts + parts.len();
+        let entry = StreamEntry::new(self.run, EntryKind::Parts(self.published_parts, parts));
+        let entry = StreamEntry { json, ..entry };
+        match entry.publish(&self.topic) {
             Ok((_, bytes)) => self.published_bytes += bytes,
             Err(error) => return Some(StreamEnd::Failed(error.to_string())),
         }
+        self.published_parts = next;
+        self.published_messages += 1;
+        self.merger.add(entry);
         end
     }
-}
 
-/// Waits until `run`, one writing of a text stream, is stopped or replaced by a later one, or until this node ends.
-/// Returns how it has ended.
-///
-/// A reader's notice that the writer's node is gone counts only if the writer's process `was_paused`. Otherwise a node
-/// that was cut off would end the run for everybody.
-async fn ended_elsewhere(
-    run: u64,
-    entries: &mut Subscription,
-    was_paused: impl Fn() -> bool,
-) -> StreamEnd {
-    while let Some(event) = entries.next().await {
-        let SubscriptionEvent::Message(message) = event else { continue };
-        let Some(entry) = StreamEntry::of(&message).filter(|entry| entry.run >= run) else {
-            continue;
-        };
-        match entry.step {
-            _ if entry.run > run => return StreamEnd::Stopped,
-            EntryKind::End(_) | EntryKind::Notice(WriterNotice::Stop) => return StreamEnd::Stopped,
-            EntryKind::Notice(WriterNotice::Gone) if was_paused() => return writer_gone_failure(),
-            _ => {}
+    /// Waits until this run is stopped or replaced by a later one, or until this node ends. Returns how it has ended.
+    ///
+    /// A reader's notice that the writer's node is gone counts only if the writer's process `was_paused`. Otherwise a
+    /// node that was cut off would end the run for everybody, so the writer contradicts it.
+    async fn ended_elsewhere(
+        &self,
+        entries: &mut Subscription,
+        was_paused: impl Fn() -> bool,
+    ) -> StreamEnd {
+        while let Some(event) = entries.next().await {
+            let SubscriptionEvent::Message(message) = event else { continue };
+            let Some(entry) = StreamEntry::parse_without_parts(&message.message) else { continue };
+            match entry.step {
+                _ if entry.run < self.run => {}
+                _ if entry.run > self.run => return StreamEnd::Stopped,
+                EntryKind::End(_) | EntryKind::Notice(WriterNotice::Stop) => {
+                    return StreamEnd::Stopped;
+                }
+                EntryKind::Notice(WriterNotice::Gone) if was_paused() => {
+                    return StreamEnd::writer_gone();
+                }
+                EntryKind::Notice(WriterNotice::Gone) => _ = self.publish_probe(),
+                _ => {}
+            }
         }
+        shutting_down()
     }
-    shutting_down()
 }

@@ -53,6 +53,8 @@ pub(super) struct Listeners {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(in crate::client) enum EventSelector {
     Event(&'static str),
+    /// All stored messages, whether they are events or not.
+    Messages,
     Presence,
 }
 
@@ -489,9 +491,10 @@ impl EventSelector {
     fn is_match(self, event: &Event, named: Option<&Named<'_>>) -> bool {
         match (self, event) {
             (Self::Event(_), Event::Gap { .. })
+            | (Self::Messages, Event::Gap { .. } | Event::Message(_))
             | (Self::Presence, Event::Presence { .. } | Event::PresenceRefused { .. }) => true,
             (Self::Event(name), _) => named.is_some_and(|named| named.form(name).is_some()),
-            (Self::Presence, _) => false,
+            (Self::Messages | Self::Presence, _) => false,
         }
     }
 }

@@ -58,6 +58,10 @@ pub(super) struct Follower<S, C> {
     load: Load,
     /// Why the running load keeps failing.
     load_error: Option<Refusal>,
+    /// Why the state of a map lacks some entries.
+    unreadable: Option<Refusal>,
+    /// How often the state was replaced as a whole. This is the version of a map.
+    pub(super) replacements: u64,
     /// Why the state may be outdated. Reset when the next load begins.
     staleness: Staleness,
     /// How long this client waits for a missing change.
@@ -170,6 +174,8 @@ impl<S: Clone, C> Follower<S, C> {
             lateness: Lateness::default(),
             load: Load::NotNeeded,
             load_error: None,
+            unreadable: None,
+            replacements: 0,
             staleness: Staleness::None,
             missing_change_timeout,
         }
@@ -222,6 +228,14 @@ impl<S: Clone, C> Follower<S, C> {
     pub(super) fn handle_load_error(&mut self, error: Option<Refusal>) {
         if self.load_error != error {
             self.load_error = error;
+            self.edits += 1;
+        }
+    }
+
+    /// Records why entries of a map cannot be read, or with `None` that all can.
+    pub(super) fn handle_unreadable(&mut self, error: Option<Refusal>) {
+        if self.unreadable != error {
+            self.unreadable = error;
             self.edits += 1;
         }
     }
@@ -307,8 +321,8 @@ impl<S: Clone, C> Follower<S, C> {
         self.own_changes.values().filter_map(|own| own.expected_by).chain(queued).chain(load).min()
     }
 
-    pub(super) const fn load_error(&self) -> Option<&Refusal> {
-        self.load_error.as_ref()
+    pub(super) fn load_error(&self) -> Option<&Refusal> {
+        self.load_error.as_ref().or(self.unreadable.as_ref())
     }
 
     /// Returns the confirmed state with the client's own changes.
@@ -408,6 +422,7 @@ impl<S: Clone, C> Follower<S, C> {
                 self.handle_load_error(None);
                 if !pending.request.rows.is_page() {
                     self.accept_state(loaded, pending);
+                    self.replacements += 1;
                 } else if loaded.version < self.version {
                     self.reset();
                 } else if pending.start == self.window.start {
@@ -418,6 +433,7 @@ impl<S: Clone, C> Follower<S, C> {
             (ReceivedChange::Entries(state), _) => {
                 self.confirmed = state;
                 self.accepted_entries += 1;
+                self.replacements += 1;
                 self.edits += 1;
             }
             (ReceivedChange::NoPage, _) => {

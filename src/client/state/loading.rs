@@ -79,7 +79,14 @@ pub(super) async fn load<S: DeserializeOwned>(
                     if rows.is_page() && !json["cursor"].is_string() {
                         return Err(refused("on this node, the state is no list"));
                     }
-                    return read_load(version, &json);
+                    match read_load(version, &json) {
+                        Ok(loaded) => return Ok(loaded),
+                        // A newer release may have written a value that will go again.
+                        Err(unreadable) if within == Duration::MAX => on_failure(unreadable),
+                        Err(unreadable) => return Err(refused(unreadable.reason())),
+                    }
+                    sleep(with_jitter(wait)).await;
+                    continue;
                 }
                 failure = answer.refusal.as_deref().cloned();
                 // A node has accepted the channel, so only another version of the application can lack it.
@@ -110,17 +117,37 @@ pub(super) async fn load<S: DeserializeOwned>(
 fn read_load<S: DeserializeOwned>(
     version: u64,
     json: &Value,
-) -> Result<(Loaded<S>, Option<MapCopy>), SubscribeError> {
-    let state = json.get("state").map(parse_state).transpose()?;
-    let map = MapCopy::of_load(json);
+) -> Result<(Loaded<S>, Option<MapCopy>), Refusal> {
+    let Some(mut map) = MapCopy::of_load(json) else {
+        let state = json.get("state").map(parse_state).transpose()?;
+        return Ok((Loaded { version, state, start: json["start"].as_i64() }, None));
+    };
+    let (state, unreadable) = parse_entries(&json["state"]);
+    if let Some(unreadable) = unreadable.clone().filter(|_| state.is_none()) {
+        return Err(unreadable);
+    }
+    map.unreadable = unreadable;
     // A map's version is its checksum, which does not rise.
-    let version = if map.is_some() { 0 } else { version };
-    Ok((Loaded { version, state, start: json["start"].as_i64() }, map))
+    Ok((Loaded { version: 0, state, start: None }, Some(map)))
 }
 
-pub(super) fn parse_state<S: DeserializeOwned>(state: &Value) -> Result<S, SubscribeError> {
-    S::deserialize(state).map_err(|error| SubscribeError::Refused {
-        reason: format!("the state has another type: {error}"),
+/// Reads the entries of a map. If some are no part of an `S`, returns the state without them if there is one, and an
+/// error that names the first.
+pub(super) fn parse_entries<S: DeserializeOwned>(entries: &Value) -> (Option<S>, Option<Refusal>) {
+    let unreadable = match parse_state(entries) {
+        Ok(state) => return (Some(state), None),
+        Err(unreadable) => unreadable,
+    };
+    let all = entries.as_object().into_iter().flatten().map(|(key, it)| (key.clone(), it.clone()));
+    let is_readable =
+        |entry: &(String, Value)| S::deserialize(Value::from_iter([entry.clone()])).is_ok();
+    (S::deserialize(Value::from_iter(all.filter(is_readable))).ok(), Some(unreadable))
+}
+
+fn parse_state<S: DeserializeOwned>(state: &Value) -> Result<S, Refusal> {
+    // Tracking the path is slower, so only a failure does that.
+    S::deserialize(state).or_else(|_| serde_path_to_error::deserialize(state)).map_err(|error| {
+        Refusal::own(code::INVALID_DATA, format!("the state has another type: {error}"))
     })
 }
 

@@ -16,6 +16,7 @@ use serde_json::{Map, Value};
 
 use crate::{
     id::SortKey,
+    message::Refusal,
     proto::wire::{map_event::MapEvent, maps::Checksum},
 };
 
@@ -34,6 +35,8 @@ pub(super) struct MapCopy {
     is_changed: bool,
     /// The earliest time for the next state.
     paused_until: Option<Instant>,
+    /// Why the first state lacks some entries.
+    pub(super) unreadable: Option<Refusal>,
 }
 
 #[derive(Debug)]

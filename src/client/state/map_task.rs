@@ -1,7 +1,7 @@
 //! Keeps a state up to date that is a map.
 //!
 //! The [`MapCopy`] has the entries, and hands them to the state's follower as a whole. The follower shows the client's own
-//! changes, and plans the loads. Its version stays 0.
+//! changes, and plans the loads. Its own version stays 0.
 
 use std::{mem, pin::pin, time::Duration};
 
@@ -13,16 +13,18 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::sleep_until;
+use tracing::warn;
 
 use super::{
     ChannelSubscription, Inner,
     follower::{Loaded, ReceivedChange, Revision},
-    loading::{load, parse_state},
+    loading::{load, parse_entries},
     map_copy::MapCopy,
 };
 use crate::{
     base::clock,
     client::{errors::SubscribeError, inbox::Event},
+    message::Refusal,
     proto::wire::map_event::MapEvent,
 };
 
@@ -71,8 +73,14 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
                     self.handle_map_event(&mut map, event, !loading.is_terminated())
                 }
                 loaded = &mut loading => loaded.and_then(|(_, loaded)| self.handle_loaded_map(&mut map, loaded)),
-                () = self.wake_task.notified() => self.settle_map_changes(&mut map),
-                () = sleep_until(due.unwrap_or_else(clock::far_off).into()) => self.show_entries(&mut map),
+                () = self.wake_task.notified() => {
+                    self.settle_map_changes(&mut map);
+                    continue;
+                }
+                () = sleep_until(due.unwrap_or_else(clock::far_off).into()) => {
+                    self.show_entries(&mut map);
+                    continue;
+                }
             };
             if let Err(why) = handled {
                 return why;
@@ -116,28 +124,45 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
         let no_map =
             || SubscribeError::Refused { reason: "on this node, the state is no map".to_owned() };
         map.handle_loaded(loaded.ok_or_else(no_map)?);
-        let state = Some(parse_state(&map.take_state(clock::now()))?);
+        let state = Some(self.take_state(map));
         let loaded = ReceivedChange::Loaded(Loaded { version: 0, state, start: None });
         self.follower.lock().handle_received(loaded, clock::now());
         Ok(())
     }
 
     /// Replaces the client's answered changes with what they have written.
-    fn settle_map_changes(&self, map: &mut MapCopy) -> Result<(), SubscribeError> {
-        self.show_entries(map)?;
+    fn settle_map_changes(&self, map: &mut MapCopy) {
+        self.show_entries(map);
         for number in self.map.iter().flat_map(MapAnswers::take) {
             let version = None;
             self.follower.lock().handle_answer(number, version, clock::now());
         }
-        Ok(())
     }
 
-    fn show_entries(&self, map: &mut MapCopy) -> Result<(), SubscribeError> {
-        let now = clock::now();
-        if map.state_due_at(now).is_some() {
-            let state = parse_state(&map.take_state(now))?;
-            self.follower.lock().handle_received(ReceivedChange::Entries(state), now);
+    fn show_entries(&self, map: &mut MapCopy) {
+        if map.state_due_at(clock::now()).is_some() {
+            let state = self.take_state(map);
+            self.follower.lock().handle_received(ReceivedChange::Entries(state), clock::now());
         }
-        Ok(())
+    }
+
+    /// Returns the state of the entries that can be read. If those make none, returns the last one.
+    fn take_state(&self, map: &mut MapCopy) -> S {
+        let (state, unreadable) = parse_entries(&map.take_state(clock::now()));
+        self.handle_unreadable(unreadable);
+        state.unwrap_or_else(|| self.follower.lock().confirmed.clone())
+    }
+
+    /// Offers the error to the application, and warns once until it has passed.
+    pub(super) fn handle_unreadable(&self, error: Option<Refusal>) {
+        let was_sound = self.follower.lock().load_error().is_none();
+        if let Some(error) = error.as_ref().filter(|_| was_sound) {
+            warn!(
+                topic = self.channel.name,
+                reason = error.reason(),
+                "cannot read an entry of a map"
+            );
+        }
+        self.follower.lock().handle_unreadable(error);
     }
 }

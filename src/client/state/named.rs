@@ -207,17 +207,20 @@ impl<S: Clone> LiveState<S> {
     }
 
     /// Returns the latest version, and the state that the database had then. It is emptied as [`state`](Self::state)
-    /// is.
+    /// is. The version of a map or a table counts the changes of this copy.
     pub fn confirmed(&self) -> (u64, S) {
         if let Some(empty) = self.cleared() {
             return (0, empty);
         }
         let follower = self.copy.inner.follower.lock();
-        (follower.version, follower.confirmed.clone())
+        (self.copy.inner.version_of(&follower), follower.confirmed.clone())
     }
 
     /// Returns why the client keeps failing to load the state again. Meanwhile the copy may be stale, and the client
     /// keeps trying. [`changed`](Self::changed) returns when the error appears, and when it clears.
+    ///
+    /// A value that is no part of an `S` is such an error too, with the code `invalid_data`, and its key in the reason.
+    /// The state of a map or a table lacks that entry meanwhile, and goes on with the others.
     pub fn load_error(&self) -> Option<Refusal> {
         self.copy.inner.follower.lock().load_error().cloned()
     }
@@ -242,8 +245,7 @@ impl<S: Clone> LiveState<S> {
         data: impl Serialize,
     ) -> Result<Committed<A>, CallError> {
         let (committed, number) = self.commit(name, data, None).await?;
-        self.wait_until_shown(number, SHOWN_WITHIN).await;
-        Ok(committed)
+        Ok(self.wait_until_shown(committed, number, SHOWN_WITHIN).await)
     }
 
     /// Does the same as `change`, with the time limit of [`call_within`](Self::call_within).
@@ -265,8 +267,7 @@ impl<S: Clone> LiveState<S> {
         let commit = |deadline| self.commit(name, data, deadline);
         let (committed, number) = self.channel.shared.call_within(within, commit).await?;
         let left = within.saturating_sub(clock::now() - began);
-        self.wait_until_shown(number, left.min(SHOWN_WITHIN)).await;
-        Ok(committed)
+        Ok(self.wait_until_shown(committed, number, left.min(SHOWN_WITHIN)).await)
     }
 
     /// Returns an empty state if the user has lost access or has changed, and if `S` has an empty value.
@@ -319,12 +320,22 @@ impl<S: Clone> LiveState<S> {
         Ok((Committed { version, data }, number))
     }
 
-    /// Waits until the confirmed state has this client's change with this `number`, or has ended.
-    async fn wait_until_shown(&self, number: u64, within: Duration) {
+    /// Waits until the confirmed state has this client's change with this `number`, or has ended. Returns its answer,
+    /// with a map's version of that moment.
+    async fn wait_until_shown<A>(
+        &self,
+        mut committed: Committed<A>,
+        number: u64,
+        within: Duration,
+    ) -> Committed<A> {
         let mut status = self.copy.status.clone();
         let is_missing = || self.copy.inner.follower.lock().is_unconfirmed(number);
         let shown = async { while is_missing() && status.changed().await.is_ok() {} };
         let _ = timeout(within, shown).await; // The change is committed in any case.
+        if self.copy.inner.map.is_some() {
+            committed.version = self.copy.inner.follower.lock().replacements;
+        }
+        committed
     }
 }
 

@@ -205,7 +205,7 @@ export function topicLink(name) {
  * @param {string} topic
  */
 export function streamOf(topic) {
-  return topic.startsWith("@stream/") ? topic.slice("@stream/".length).replace(/^%(2F|25)/, decodeURIComponent) : null;
+  return topic.startsWith("@stream/") ? topic.replace(/^@stream\/(%(?=\/))?/, "").replace(/^%(2F|25)/, decodeURIComponent) : null;
 }
 
 /**

@@ -13,7 +13,7 @@ const HELP = [
   [/^license_/, "licence", "Licence"],
   [/^(sessions|push_wait)$/, "sessions", "Sessions"],
   [/^(second_run|change)$/, "calls", "Calls"],
-  [/^(topics|topic_overflow|topic_name|unserved_topic|exclusive_names|state.*|publish.*)$/, "topics", "Topics"],
+  [/^(topics|streams|topic_overflow|topic_name|unserved_topic|exclusive_names|state.*|publish.*)$/, "topics", "Topics"],
   [/^(no_majority|no_spare|set_aside|tables)$/, "tables", "Tables"],
   [/^(overload|connections|polls|accept|head|events|control_.*)$/, "statistics", "Statistics"],
   [/^(host|token.*|tls_file|certificate.*)$/, "configuration", "Configuration"],

@@ -98,6 +98,12 @@ impl AccessPermit {
         Self::new(&self.requester, &topic, None)
     }
 
+    /// Turns the permit to read a channel into one for the `topic` of one of its streams.
+    pub(crate) fn for_stream(self, topic: TopicName) -> Self {
+        let writing = WriteAccess::Refused("only the application writes a stream".into());
+        Self { topic, writing, allowed: None, ..self }
+    }
+
     /// Sets the principal that `authenticate` has just returned.
     ///
     /// If the user has changed, also records the new user's count of removals, so that the gate notices a removal while

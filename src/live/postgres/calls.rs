@@ -59,7 +59,7 @@ impl Database {
 
             let gone = lease.gone();
             let transaction =
-                Transaction::new(lease, Arc::clone(&self.roles), name, topics.clone());
+                Transaction::new(lease, Arc::clone(&self.roles), Some(name), topics.clone());
             let (tx, loan) = Tx::lend(transaction, topic, Purpose::Call);
             let running = handler.call_with(CallReason::Call(session, data), vec![Box::new(tx)]);
             let result = gone.run_until_cancelled(CurrentCall::in_transaction(running)).await;
@@ -100,19 +100,23 @@ impl Database {
             let turn = self.turns.wait(topic.clone());
             turns.push(self.connections.health.wait(Trouble::Topic, Some(topic), turn).await);
         }
-        (turns, self.begin(record, topics).await)
+        let sql = |wait| record.begin_sql(topics, wait, self.line.revision() >= 2);
+        (turns, self.begin(sql, topics).await)
     }
 
-    /// Begins a call's transaction, and locks its topics. While one is held elsewhere, tries again after pauses, in
-    /// which the call has no connection.
-    async fn begin(&self, record: &CallRecord, topics: &Topics) -> sqlx::Result<Lease> {
+    /// Begins a transaction with the expressions of `sql`, which lock its topics and wait for each for the given time.
+    /// While one is held elsewhere, tries again after pauses, in which the caller has no connection.
+    pub(super) async fn begin(
+        &self,
+        sql: impl Fn(Duration) -> String,
+        topics: &Topics,
+    ) -> sqlx::Result<Lease> {
         let (began, mut tries) = (clock::now(), 0);
         loop {
             // A busy topic goes only to calls that wait in the database. But many such waits would fill the pool.
             let patience = (tries > 0).then(|| self.patience.try_acquire());
             let wait = if matches!(patience, Some(Err(_))) { NO_WAIT } else { SHORT_WAIT };
-            let expressions = record.begin_sql(topics, wait, self.line.revision() >= 2);
-            match self.connections.begin("", &expressions).await {
+            match self.connections.begin("", &sql(wait)).await {
                 Err(error) if is_conflict(&error) => drop(patience),
                 begun => return begun,
             }
@@ -146,7 +150,7 @@ impl Database {
     }
 
     /// Does what has waited for a call's commit. Ignores errors, because nothing may fail a committed call.
-    async fn handle_commit(&self, work: AfterCommit, cluster: &ClusterHandle) {
+    pub(super) async fn handle_commit(&self, work: AfterCommit, cluster: &ClusterHandle) {
         let users: Vec<_> = work.rechecked_users.iter().map(|user| cluster.user(user)).collect();
         join_all(users.iter().map(User::recheck)).await;
         self.committed.notify_one();

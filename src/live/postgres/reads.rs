@@ -103,7 +103,7 @@ impl Database {
         reason: CallReason<'_>,
     ) -> Result<T> {
         let gone = lease.gone();
-        let transaction = Transaction::new(lease, Arc::clone(&self.roles), "", Topics::new());
+        let transaction = Transaction::new(lease, Arc::clone(&self.roles), Some(""), Topics::new());
         let (tx, loan) = Tx::lend(transaction, topic, purpose);
         let result = gone.run_until_cancelled(function.call_with(reason, vec![Box::new(tx)])).await;
         let mut lease = loan.end()?.lease;

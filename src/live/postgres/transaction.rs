@@ -26,13 +26,17 @@ pub(super) const SHORT_WAIT: Duration = Duration::from_millis(100);
 /// The least timeout that PostgreSQL has.
 pub(super) const NO_WAIT: Duration = Duration::from_millis(1);
 
+/// For how long a transaction waits for a topic if it cannot run again.
+const LONG_WAIT: Duration = Duration::from_secs(2);
+
 /// In the order in which all nodes lock them.
 pub(super) type Topics = BTreeSet<TopicName>;
 
 pub(super) struct Transaction {
     pub(super) lease: Lease,
     roles: Arc<Roles>,
-    handler: &'static str,
+    /// `None` in a route or a job, which cannot run again.
+    handler: Option<&'static str>,
     /// The topics that this run has locked, or that the next one must lock before it begins.
     pub(super) topics: Topics,
     /// True if this run has failed for a reason that the next one avoids.
@@ -54,7 +58,7 @@ impl Transaction {
     pub(super) fn new(
         lease: Lease,
         roles: Arc<Roles>,
-        handler: &'static str,
+        handler: Option<&'static str>,
         topics: Topics,
     ) -> Self {
         let after_commit = AfterCommit::default();
@@ -75,7 +79,7 @@ impl Transaction {
             return Ok(());
         }
         // This transaction may hold a topic that the other one waits for.
-        let sql = self.roles.as_own(&format!("SELECT {}", lock_sql(&further, NO_WAIT)));
+        let sql = self.roles.as_own(&format!("SELECT {}", lock_sql(&further, self.wait(NO_WAIT))));
         self.topics.extend(further);
         let result = self.lease.fetch(sql).await;
         self.must_run_again |= result.as_ref().is_err_and(is_conflict);
@@ -94,7 +98,8 @@ impl Transaction {
         if !self.topics.insert(topic.clone()) {
             return Ok(self.call(CHANGE, &topic, field).await?);
         }
-        let result = self.call(&waiting_at_most(SHORT_WAIT, CHANGE), &topic, field).await;
+        let result =
+            self.call(&waiting_at_most(self.wait(SHORT_WAIT), CHANGE), &topic, field).await;
         self.must_run_again |= result.as_ref().is_err_and(is_conflict);
         Ok(result?)
     }
@@ -117,6 +122,11 @@ impl Transaction {
             self.recheck(user).await?;
         }
         Ok(())
+    }
+
+    /// Returns how long to wait for a topic, if a handler would wait for `of_handler`.
+    const fn wait(&self, of_handler: Duration) -> Duration {
+        if self.handler.is_some() { of_handler } else { LONG_WAIT }
     }
 
     /// Writes the events that the handler has emitted without its `Tx` so far, so that they precede the next one.
@@ -152,7 +162,7 @@ impl Transaction {
     /// Evaluates `expressions` in the node's role, with `topic` as `$1` and `data` as `$2`.
     async fn call(&mut self, expressions: &str, topic: &str, data: &str) -> sqlx::Result<()> {
         let Self { lease, roles, handler, .. } = self;
-        if roles.keeps_role(handler) {
+        if let Some(handler) = handler.filter(|handler| roles.keeps_role(handler)) {
             let result = lease.fetch_bound(format!("SELECT {expressions}"), &[topic, data]).await;
             if result.as_ref().is_err_and(|error| has_code(error, NOT_PERMITTED)) {
                 roles.handle_event(handler, true);
@@ -161,7 +171,9 @@ impl Transaction {
             return result.map(drop);
         }
         let role: String = lease.stash(data).await?.try_get(0)?;
-        roles.handle_event(handler, role != roles.own());
+        if let Some(handler) = handler {
+            roles.handle_event(handler, role != roles.own());
+        }
         // The topic comes last, because it may contain `$2`.
         let expressions = expressions.replace("$2", STASHED).replace("$1", &quote(topic));
         lease.fetch(roles.as_own(&format!("SELECT {expressions}"))).await.map(drop)

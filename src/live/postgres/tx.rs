@@ -98,6 +98,12 @@ impl Loan {
     }
 }
 
+impl fmt::Debug for Loan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Loan").finish_non_exhaustive()
+    }
+}
+
 impl Tx {
     pub(super) fn lend(
         transaction: Transaction,

@@ -3,15 +3,23 @@
 use std::collections::BTreeMap;
 
 use percent_encoding::percent_decode_str;
-use serde_json::Value;
+use serde_json::{Map, Value};
+
+use super::flattened::Flattener;
 
 /// The type of integers that can exceed 2^53.
 pub(super) const INT64: &str = "Int64";
 
+/// The patterns by which schemars describes keys that are integers.
+const INTEGER_KEYS: [&str; 2] = [r"^\d+$", r"^-?\d+$"];
+
 const LARGE_INTEGERS: [&str; 4] = ["int64", "uint64", "int128", "uint128"];
 
-/// Has the TypeScript name of each definition.
-pub(super) struct Printer<'a>(pub(super) &'a BTreeMap<String, String>);
+pub(super) struct Printer<'a> {
+    /// The TypeScript name of each definition.
+    pub(super) names: &'a BTreeMap<String, String>,
+    pub(super) flattener: Flattener<'a>,
+}
 
 /// A type as text, with the operator that binds it.
 enum Expression {
@@ -30,6 +38,8 @@ impl Printer<'_> {
         if *schema == Value::Bool(false) {
             return Expression::Single("never".to_owned());
         }
+        let corrected = (schema["type"] == "object").then(|| self.flattener.correct(schema));
+        let schema = corrected.as_ref().unwrap_or(schema);
         let mut parts = Vec::from_iter(schema["$ref"].as_str().map(|to| self.reference(to)));
         parts.extend(list(&schema["allOf"]).iter().map(|part| self.expression(part)));
         for keyword in ["anyOf", "oneOf"] {
@@ -44,7 +54,7 @@ impl Printer<'_> {
             parts.push(union(values.iter().map(literal)));
         } else if let Some(kinds) = schema.get("type")
             // An object that only consists of flattened parts adds nothing to those.
-            && (parts.is_empty() || schema.get("properties").is_some())
+            && (parts.is_empty() || schema.get("properties").is_some() || !unnamed(schema).is_empty())
         {
             let kinds = list(kinds).iter().filter_map(Value::as_str);
             parts.insert(0, union(kinds.map(|kind| Expression::Single(self.kind(kind, schema)))));
@@ -53,8 +63,7 @@ impl Printer<'_> {
     }
 
     fn reference(&self, pointer: &str) -> Expression {
-        let name = percent_decode_str(pointer.trim_start_matches("#/$defs/")).decode_utf8_lossy();
-        let name = self.0.get(&name.replace("~1", "/").replace("~0", "~"));
+        let name = self.names.get(&definition_of(pointer));
         Expression::Single(name.map_or("unknown", String::as_str).to_owned())
     }
 
@@ -90,20 +99,45 @@ impl Printer<'_> {
             let comment = comment_of(field);
             members.push(format!("{comment}{}{mark}: {};", key(name), self.print(field)));
         }
-        let by_pattern = schema["patternProperties"].as_object().into_iter().flatten();
-        let others = by_pattern.map(|(_, value)| value).chain(schema.get("additionalProperties"));
-        let others = Vec::from_iter(others.filter(|value| **value != Value::Bool(false)));
-        match (members.is_empty(), others.is_empty()) {
-            (true, true) => "{ [key: string]: unknown }".to_owned(),
-            (true, false) => {
-                let values = union(others.into_iter().map(|value| self.expression(value)));
-                format!("{{ [key: string]: {} }}", values.text())
-            }
-            (false, true) => block(members),
-            // In TypeScript, the named fields would have to fit the type of the others.
-            (false, false) => block(members.into_iter().chain(["[key: string]: unknown;".into()])),
+        let unnamed = unnamed(schema);
+        if unnamed.is_empty() {
+            let is_open = members.is_empty() && schema.get("properties").is_none();
+            return if is_open { "{ [key: string]: unknown }".to_owned() } else { block(members) };
         }
+        let named = self.flattener.fields(schema);
+        let patterns = schema["patternProperties"].as_object();
+        let has_integer_keys = schema["additionalProperties"] == false
+            && patterns.is_some_and(|all| all.keys().all(|it| INTEGER_KEYS.contains(&it.as_str())));
+        let key = if has_integer_keys { "number" } else { "string" };
+        let mut values = Vec::from_iter(unnamed.into_iter().map(|value| self.print(value)));
+        // In TypeScript, the named fields must fit the type of the others.
+        for (_, field, is_required) in named.iter().filter(|_| !has_integer_keys) {
+            let all = [Some(self.print(field)), (!is_required).then(|| "undefined".to_owned())];
+            for value in all.into_iter().flatten() {
+                if !values.contains(&value) {
+                    values.push(value);
+                }
+            }
+        }
+        let index = format!("[key: {key}]: {}", values.join(" | "));
+        if members.is_empty() {
+            return format!("{{ {index} }}");
+        }
+        block(members.into_iter().chain([index + ";"]))
     }
+}
+
+/// Returns the schemas of an object's values whose keys have no fixed name.
+fn unnamed(object: &Value) -> Vec<&Value> {
+    let by_pattern = object["patternProperties"].as_object().into_iter().flat_map(Map::values);
+    let others = ["additionalProperties", "unevaluatedProperties"].map(|it| object.get(it));
+    by_pattern.chain(others.into_iter().flatten()).filter(|value| **value != false).collect()
+}
+
+/// Returns the name of the definition that a reference points to.
+pub(super) fn definition_of(pointer: &str) -> String {
+    let name = percent_decode_str(pointer.trim_start_matches("#/$defs/")).decode_utf8_lossy();
+    name.replace("~1", "/").replace("~0", "~")
 }
 
 impl Expression {
@@ -144,7 +178,7 @@ fn intersection(mut parts: Vec<Expression>) -> Expression {
 }
 
 /// Returns the elements of an array, nothing for a missing value, and any other value by itself.
-fn list(value: &Value) -> &[Value] {
+pub(super) fn list(value: &Value) -> &[Value] {
     match value {
         Value::Array(elements) => elements,
         Value::Null => &[],

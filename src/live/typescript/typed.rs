@@ -91,6 +91,13 @@ impl<S: Clone + Send + Sync + 'static> Typed<S> {
         self
     }
 
+    /// Does the same as [`Channel::stream`], for a stream whose writer passes a `T` to
+    /// [`append_json`](crate::StreamWriter::append_json). A stream of nothing but text is a `stream::<()>`.
+    pub fn stream<T: JsonSchema>(mut self, name: &'static str) -> Self {
+        self.types().streams.insert(name, Type::of::<T>());
+        Self(self.0.stream(name))
+    }
+
     /// Does the same as [`Channel::map`], and declares the type of the map's values.
     pub fn map<T: JsonSchema>(self) -> Self {
         Self(self.0.map()).state::<T>()

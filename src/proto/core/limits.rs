@@ -62,6 +62,12 @@ impl Core {
         }
     }
 
+    /// Returns the topic of a text stream that was evicted since the last call, if there is one.
+    #[cfg(feature = "node")]
+    pub(crate) fn take_evicted_stream(&mut self) -> Option<TopicName> {
+        self.replica.topics_mut().take_evicted_stream()
+    }
+
     /// Returns an error if a topic is closed, or if it does not exist and no other topic can be evicted to make room
     /// for it.
     ///

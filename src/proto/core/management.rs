@@ -10,7 +10,10 @@ use crate::{
     id::{MessageId, NodeId, Principal, SessionId, TopicName},
     proto::{
         Act, CloseReason, Detachment, Dismissal, Dismissed, Op, Recheck, Recipients, RecordKey,
-        SessionRecord, TopicKey, sessions::dismissal::Consequence, wire::marks::SessionFlag,
+        SessionRecord, TopicKey,
+        log::streams::{CHANNEL_STREAMS, owner},
+        sessions::dismissal::Consequence,
+        wire::marks::SessionFlag,
     },
 };
 
@@ -254,11 +257,16 @@ impl Core {
         }
     }
 
-    /// Makes the sessions of this node leave all closed topics.
+    /// Makes the sessions of this node leave all closed topics, and their streams.
     pub(super) fn leave_closed_topics(&mut self, now: Instant) {
         let topics = self.replica.topics();
         let closed = self.replica.closures().closed().filter_map(|name| topics.find(name));
-        let closed: Vec<_> = closed.collect();
+        let mut closed: Vec<_> = closed.collect();
+        for name in self.replica.closures().closed() {
+            let prefix = format!("{CHANNEL_STREAMS}{name}/");
+            let streams = topics.streams(&prefix);
+            closed.extend(streams.filter(|(_, it)| owner(&it.name) == &**name).map(|(key, _)| key));
+        }
         for topic in closed {
             self.remove_own_members(topic, now);
         }

@@ -21,7 +21,7 @@ use crate::{
     id::{NodeId, SessionId, TopicName},
     proto::{
         Act, AttachmentKey, Choice, Core, CoreEvent, Gap, Membership, Op, Position, Refused,
-        SessionState,
+        SessionState, log::streams::channel_and_name,
     },
 };
 
@@ -174,9 +174,29 @@ impl Core {
     ) -> Result<(), Refused> {
         self.check(Act::Record)?;
         self.replica.session(session).ok_or(Refused::NoSession)?;
+        self.end_streams_of(session, topic, reason, now)?;
         if self.replica.is_member(session, topic) {
             let until = self.replica.topics().end_of(topic, self.replica.applied());
             self.leave_at(session, topic, until, reason, now)?;
+        }
+        Ok(())
+    }
+
+    /// Takes the session out of the streams of a channel that it has lost.
+    fn end_streams_of(
+        &mut self,
+        session: SessionId,
+        channel: &TopicName,
+        reason: &str,
+        now: Instant,
+    ) -> Result<(), Refused> {
+        let topics = self.replica.topics_of(session).iter();
+        let names = topics.map(|&key| &self.replica.topics().get(key).name);
+        let is_stream = |name: &&TopicName| {
+            channel_and_name(name).is_some_and(|(owner, _)| owner == channel.as_str())
+        };
+        for stream in Vec::from_iter(names.filter(is_stream).cloned()) {
+            self.withdraw_choice(session, &stream, Some(reason), now)?;
         }
         Ok(())
     }
@@ -220,7 +240,7 @@ impl Core {
 
     /// Ends the client's own subscription to a topic, if it has one. The client gets no further message of the topic,
     /// unless the application has joined the session to it, too. With a `reason`, the client is notified that its
-    /// channel has ended.
+    /// channel has ended, and loses the channel's streams too.
     pub(crate) fn withdraw_choice(
         &mut self,
         session: SessionId,
@@ -229,6 +249,9 @@ impl Core {
         now: Instant,
     ) -> Result<(), Refused> {
         self.check(Act::Record)?;
+        if let Some(reason) = reason {
+            self.end_streams_of(session, topic, reason, now)?;
+        }
         let member = self.replica.membership(session, topic);
         let Some(member) = member.filter(|member| member.is_gated()) else { return Ok(()) };
         let (choice, is_open) = (member.choice, member.until.is_none());

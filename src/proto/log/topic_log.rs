@@ -29,7 +29,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::forgotten_topics::DropPositions;
+use super::{forgotten_topics::DropPositions, streams::StreamRuns};
 use crate::{
     id::{MessageId, Seq, SessionId, TopicName},
     message::Message,
@@ -81,6 +81,8 @@ pub struct TopicLog {
     pub(in crate::proto) has_last_value: bool,
     /// True if the topic has a shared state.
     pub(in crate::proto) has_state: bool,
+    /// Set if the topic is that of a text stream.
+    pub(crate) stream: Option<Box<StreamRuns>>,
     order: Order,
     /// The time after the latest message that has moved to the past.
     past_end: Seq,
@@ -104,6 +106,7 @@ impl TopicLog {
             history,
             has_last_value: false,
             has_state: false,
+            stream: None,
             order: Order::default(),
             past_end: Seq::FIRST,
             version: Default::default(),
@@ -124,6 +127,9 @@ impl TopicLog {
         unshared.is_value =
             self.has_last_value && unshared.to.include_application() && unshared.notice.is_none();
         self.track_order(unshared, now);
+        if let Some(runs) = &mut self.stream {
+            runs.handle_entry(&entry);
+        }
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());
         }
@@ -239,9 +245,12 @@ impl TopicLog {
         self.entries.len() <= messages && self.bytes <= bytes && self.is_oldest_young(now)
     }
 
-    /// Returns whether there is an oldest message, and the history would keep it judging by its age.
+    /// Returns whether there is an oldest message, and the history would keep it judging by its age. A message of a
+    /// stream is also too old once it has been merged.
     fn is_oldest_young(&self, now: Instant) -> bool {
-        !self.entries.is_empty() && self.history_ends().is_none_or(|end| now < end)
+        let Some((_, oldest)) = self.entries.front() else { return false };
+        self.history_ends().is_none_or(|end| now < end)
+            && !self.stream.as_ref().is_some_and(|runs| runs.is_superseded(oldest))
     }
 
     /// Returns whether all messages are kept only as history, judging by their age.
@@ -323,6 +332,9 @@ impl TopicLog {
             } else {
                 break;
             }
+        }
+        if self.stream.is_some() && self.entries.len() < self.entries.capacity() / 4 {
+            self.entries.shrink_to_fit();
         }
         self.check();
     }

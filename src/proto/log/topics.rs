@@ -27,6 +27,7 @@ use slab::Slab;
 use super::{
     forgotten_topics::{DropPositions, ForgottenTopics},
     idle_topics::IdleTopics,
+    streams::STREAMS,
 };
 use crate::{
     id::{MessageId, NodeId, Seq, SessionId, TopicName},
@@ -73,6 +74,8 @@ pub struct Topics {
     opened_topic_count: u64,
     /// How many messages of histories were evicted at a limit of the node.
     evicted_history_messages: u64,
+    /// The topic of the stream that was evicted last, until that is reported.
+    evicted_stream: Option<TopicName>,
     limits: LogLimits,
 }
 
@@ -97,6 +100,7 @@ impl Topics {
             idle_topics: IdleTopics::default(),
             opened_topic_count: 0,
             evicted_history_messages: 0,
+            evicted_stream: None,
             limits,
         }
     }
@@ -117,6 +121,7 @@ impl Topics {
     fn create(&mut self, name: &TopicName) -> TopicKey {
         let mut log = TopicLog::new(self.limits, self.history_of(name), self.forgotten.take(name));
         log.has_last_value = self.has_last_value(name);
+        log.stream = name.starts_with(STREAMS).then(Box::default);
         log.has_state = log.history.messages > 0
             && self.state_patterns.iter().any(|pattern| pattern.matches(name));
         let key = TopicKey(self.slots.insert(TopicState::new(name.clone(), log)));

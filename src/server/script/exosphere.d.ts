@@ -90,7 +90,7 @@ export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out, Who =
    * Answers a question that the server asks this user with `User::ask`. Only the channel `@me` gets questions. If
    * `answer` throws, the server gets its reason. Returns a function that removes it, as `unsubscribe` does.
    *
-   * `id` is the same if the asking handler runs again. The client then repeats its answer by itself.
+   * If the asking handler runs again, the client repeats its answer by itself.
    */
   readonly answer: Answering<In>;
   /**
@@ -109,13 +109,29 @@ export interface Channel<In = Incoming, Out = Outgoing, FleetingOut = Out, Who =
 type Answering<T> = ([T & 1] extends [0] ? {} : T) extends { questions: infer Questions }
   ? <Name extends keyof Questions & string>(
       name: Name,
-      answer: (data: DataArguments<Questions[Name]>[0], info: { id: string }) => ReplyTo<Questions[Name]>,
+      answer: (data: DataArguments<Questions[Name]>[0], info: QuestionInfo) => ReplyTo<Questions[Name]>,
     ) => () => void
-  : <Data = any>(name: string, answer: (data: Data, info: { id: string }) => unknown) => () => void;
+  : <Data = any>(name: string, answer: (data: Data, info: QuestionInfo) => unknown) => () => void;
 type ReplyTo<Question> = Question extends (...data: any) => infer Reply
   ? Eventually<null extends Reply ? Reply | void : Reply>
   : never;
 type Eventually<Value> = Value | PromiseLike<Value>;
+
+export interface QuestionInfo {
+  /** It is the same if the asking handler runs again. */
+  id: string;
+  /** Aborts once no answer counts any more: the question was withdrawn, its time is over, or the page is left. */
+  signal: AbortSignal;
+}
+
+/**
+ * The name of a topic. A generated function, such as `tickets({ tenant })`, returns one whose type has its channel's
+ * table `T`, so you need no type argument. Any other text fits too.
+ */
+export type Topic<T = unknown> = string & { readonly table?: T };
+
+/** Why something has failed. If a node or the application has refused it, this is a `Refusal`. */
+export type Failure = Error & Pick<Refusal, "code" | "data" | "status" | "temporary">;
 
 /**
  * The shape of a table, which describes one kind of channel. Pass your table as the type argument of `subscribe`,
@@ -142,6 +158,7 @@ export interface Table {
   events?: object;
   queries?: object;
   questions?: object;
+  streams?: object;
   state?: unknown;
 }
 
@@ -193,25 +210,31 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
    * within 30 s, the client calls the channel's `onError` and retries with a longer timeout.
    */
   subscribe<ChannelIn = In, ChannelOut = Out>(
-    topic: string,
+    topic: Topic<ChannelIn>,
     options?: ChannelOptions<ChannelIn, ChannelIn, PersonOf<ChannelIn>>,
   ): Channel<ChannelIn, ChannelOut, ChannelOut, PersonOf<ChannelIn>>;
   /** Does the same, with a type of their own for fleeting messages. */
   subscribe<ChannelIn, ChannelOut, ChannelFleeting>(
-    topic: string,
+    topic: Topic<ChannelIn>,
     options?: ChannelOptions<ChannelIn, ChannelFleeting>,
   ): Channel<ChannelIn, ChannelOut, ChannelFleeting>;
   /**
    * Loads the state of a channel that has a `map` or a `load`, and follows it. `T` is the channel's `Table`.
    *
-   * A map is an object with its entries, and its version is always 0. It needs reducers only for pending changes. With a
+   * A map is an object with its entries, and its version counts its changes on this page. It needs reducers only for pending changes. With a
    * `load`, the reducers get each change in the order of the versions. If one is missing, the client loads again.
    */
-  follow<Value = any, T = unknown>(
-    topic: string,
-    reducers?: Reducers<Value, T> | null,
-    options?: StateOptions<Value>,
-  ): LiveState<Value, T>;
+  follow<Value = any, T = TableIn<Value>>(
+    topic: Topic<T>,
+    reducers?: Reducers<StateOf<Value, T>, T> | null,
+    options?: StateOptions<StateOf<Value, T>>,
+  ): LiveState<StateOf<Value, T>, T>;
+  /** Follows a text stream that the server has added with `Channel::stream`: its text so far, and each later start. */
+  stream<T = unknown, Name extends StreamName<T> = StreamName<T>>(
+    topic: Topic<T>,
+    name: Name,
+    options?: StreamOptions<StreamPart<T, Name>>,
+  ): LiveStream<StreamPart<T, Name>>;
   /** Adds a callback for what happens from now on, beside that of the option. Returns a function that removes it. */
   on<Event extends keyof Events>(event: Event, listener: NonNullable<Events<In, Fleeting>[Event]>): () => void;
   /**
@@ -285,7 +308,7 @@ export interface Client<In = Incoming, Out = Outgoing, Fleeting = In, FleetingOu
   /** How many live nodes the cluster had when the client last heard of it. Null if the node has not said so. */
   readonly nodes: number | null;
   /** Why the client is not connected. Null while it is, and until an attempt has failed. */
-  readonly error: Error | null;
+  readonly error: Failure | null;
   /**
    * A key that stands for the user and shows no name. It is "" for a guest, and null until a node names a user. It is
    * an HMAC of the user's name, with a key derived from the cluster's secret, or from the cluster's name if no secret
@@ -361,6 +384,35 @@ type QueriesOf<T> =
 export type QueryName<T> = keyof QueriesOf<T> & string;
 export type QueryData<T, Name extends QueryName<T>> = DataArguments<QueriesOf<T>[Name]>;
 export type QueryAnswer<T, Name extends QueryName<T>> = AnswerOf<QueriesOf<T>[Name]>;
+
+type QuestionsOf<T> =
+  IsTable<T> extends true
+    ? [T] extends [{ questions: infer All }]
+      ? All
+      : {}
+    : Record<string, (data: any) => unknown>;
+type StreamsOf<T> =
+  IsTable<T> extends true ? ([T] extends [{ streams: infer All }] ? All : {}) : Record<string, unknown>;
+
+/** The names of a table's questions, and the data and the answer of one. */
+export type QuestionName<T> = keyof QuestionsOf<T> & string;
+export type QuestionData<T, Name extends QuestionName<T>> = DataArguments<QuestionsOf<T>[Name]>[0];
+export type QuestionAnswer<T, Name extends QuestionName<T>> = Awaited<ReplyTo<QuestionsOf<T>[Name]>>;
+
+/** The names of a table's streams, and the type of one's parts that are JSON. */
+export type StreamName<T> = keyof StreamsOf<T> & string;
+export type StreamPart<T, Name extends StreamName<T>> = StreamsOf<T>[Name];
+
+/** A shared state takes its table as its only type argument, as its second one, or from its topic. */
+export type TableIn<Value> = [Value & 1] extends [0] ? unknown : [Value] extends [StateTable] ? Value : unknown;
+export type StateOf<Value, T> = [T] extends [StateTable]
+  ? [Value & 1] extends [0]
+    ? T["state"]
+    : [Value] extends [StateTable]
+      ? T["state"]
+      : Value
+  : Value;
+type StateTable = { calls: object; events: object; state: unknown };
 
 /** An entry of a channel's presence: the `person` of its table, or else `Person`. */
 export type PersonOf<T> =
@@ -553,7 +605,7 @@ export interface PostmanOptions<In = Incoming, Out = Outgoing, Fleeting = In> {
    */
   onUser?(user: string | null): void;
   /** Called when the state changes. `why` says why the client is not connected. For a sign-in that an `App` refuses, it is a `Refusal`. */
-  onState?(state: State, why?: Error): void;
+  onState?(state: State, why?: Failure): void;
   /** Called when a push is stored. */
   onAckSuccess?(acknowledged: Acknowledged & { message: Outgoing }): void;
   /** Called when a push was not acknowledged in time and is sent again, and when the client gives it up. */
@@ -671,7 +723,7 @@ export interface ChannelOptions<In = Incoming, Fleeting = In, Who = Person> exte
    */
   onPresence?(presence: Presence<Who> & { joined: Who[]; left: Who[] }): void;
   /** Called when the state changes. `why` says why the channel was refused or closed. */
-  onState?(state: ChannelState, why?: Error): void;
+  onState?(state: ChannelState, why?: Failure): void;
   /**
    * Called for the channel's errors, in place of the client's `onError`. Without `onState`, a refusal is one. If a
    * push has failed, `pushed` is its message, unless that is larger than 64 KiB. If the channel is already closed,
@@ -690,7 +742,7 @@ export interface StateView<Value> {
   /** It stays `ready` while the client is offline or loads again. For another user, it begins with `loading`. */
   readonly status: "loading" | "ready" | "refused" | "closed";
   /** Why the state was refused or closed, or why loading it fails for now. */
-  readonly error: Error | null;
+  readonly error: Failure | null;
   /**
    * True if the state is the window of a list to which `older` may add rows. It is false while the window has its limit
    * of 5,000 rows, and from a refused page until the next connection.
@@ -762,6 +814,38 @@ export interface LiveState<Value, T = unknown> extends Calling<T>, Listening<T> 
   /** Keeps only so many of the newest rows of a list, and those that its other followers want. */
   shrink(rows?: number): void;
   /** Stops following the state. Rows that only this follower wanted leave the window. */
+  close(): void;
+}
+
+/** The latest text of a stream. `Part` is the type of what its writer passes to `append_json`. */
+export interface StreamView<Part = unknown> {
+  /** The id that its writer has. It changes with each start, and is null without one. */
+  readonly id: string | null;
+  /** The whole text so far. */
+  readonly text: string;
+  /** The parts that are JSON, in their order. */
+  readonly data: readonly Part[];
+  /**
+   * It is `idle` if the stream was never started, or has expired. A stream that has `failed` goes on if its writer's node
+   * was only cut off. One that is `refused` or `closed` shows nothing.
+   */
+  readonly status: "loading" | "idle" | "writing" | "finished" | "stopped" | "failed" | "refused" | "closed";
+  /** Why it was refused or closed, or has failed. In the last case, the code is `failed`. */
+  readonly error: Failure | null;
+}
+
+export interface StreamOptions<Part = unknown> {
+  /** Called with each new view. */
+  onChange?(view: StreamView<Part>): void;
+  /** Called for the stream's errors, in place of the client's `onError`. Without `onChange`, a refusal is one. */
+  onError?(error: any): void;
+}
+
+export interface LiveStream<Part = unknown> {
+  readonly view: StreamView<Part>;
+  /** Stops the stream that `view` shows. Resolves with false if it had ended. Rejects if the user may only read. */
+  stop(): Promise<boolean>;
+  /** Stops following the stream, which goes on. */
   close(): void;
 }
 

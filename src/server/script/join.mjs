@@ -31,6 +31,8 @@ const PARTS = [
   "state/kept",
   "state/map",
   "state/optimistic",
+  "streams",
+  "streams/assembly",
   "answering",
   "queries",
   "http",

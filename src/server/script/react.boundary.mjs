@@ -9,5 +9,7 @@ export {
   useConnection,
   usePresence,
   useQuery,
+  useQuestion,
   useSharedState,
+  useStream,
 } from "./react.mjs";

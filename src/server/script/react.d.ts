@@ -8,6 +8,7 @@ import type {
   ChannelState,
   Client,
   EventListeners,
+  Failure,
   Incoming,
   Info,
   LiveState,
@@ -20,10 +21,19 @@ import type {
   QueryAnswer,
   QueryData,
   QueryName,
+  QuestionAnswer,
+  QuestionData,
+  QuestionName,
   Reducers,
   State,
+  StateOf,
   StateView,
   StoredEvent,
+  StreamName,
+  StreamPart,
+  StreamView,
+  TableIn,
+  Topic,
 } from "./exosphere.js";
 
 /**
@@ -54,7 +64,7 @@ export interface UsedChannel<In = Incoming, Out = Outgoing, FleetingOut = Out>
   extends Calling<In>, Pick<Channel<In, Out, FleetingOut>, "push" | "ask" | "pushFleeting"> {
   state: ChannelState;
   /** Why the channel was refused or closed. */
-  error: Error | null;
+  error: Failure | null;
   /** The last stored events, in the order of the channel's history. So one that arrives late can appear before others. */
   events: StoredEvent<In>[];
   /** The last messages of a raw route, in the same order. */
@@ -104,23 +114,23 @@ export interface UseStateOptions<T = unknown> {
  * missed events, or `onGap` reports their loss.
  */
 export function useChannel<In = Incoming, Out = Outgoing>(
-  topic: string | null | undefined,
+  topic: Topic<In> | null | undefined,
   options?: UseChannelOptions<In, In, PersonOf<In>>,
 ): UsedChannel<In, Out> & OlderEvents;
 /** Does the same, with a type of their own for fleeting messages. */
 export function useChannel<In, Out, Fleeting>(
-  topic: string | null | undefined,
+  topic: Topic<In> | null | undefined,
   options?: UseChannelOptions<In, Fleeting>,
 ): UsedChannel<In, Out, Fleeting> & OlderEvents;
 
 /** Returns who is in a channel, or null while that is unknown. The type argument is the channel's `Table`. */
-export function usePresence<T = unknown>(topic: string | null | undefined): Presence<PersonOf<T>> | null;
+export function usePresence<T = unknown>(topic: Topic<T> | null | undefined): Presence<PersonOf<T>> | null;
 
 export interface UsedQuery<Answer> {
   /** The latest answer. It stays while the query runs again with other data, but not for another topic or user. */
   answer: Answer | undefined;
   /** Why the latest run has failed. It runs again when the client has reconnected. */
-  error: (Error & { code?: string }) | null;
+  error: Failure | null;
   isLoading: boolean;
   /** Runs the query again. A run that is under way finishes first. */
   reload(): void;
@@ -142,8 +152,38 @@ export function useQuery<T, Name extends QueryName<T>>(
  * share one copy if their reducers are the same functions. That copy has the most `rows` that any of them wants. The
  * functions belong to the topic and the user of their render.
  */
-export function useSharedState<Value = any, T = unknown>(
-  topic: string | null | undefined,
-  reducers?: Reducers<Value, T> | null,
+export function useSharedState<Value = any, T = TableIn<Value>>(
+  topic: Topic<T> | null | undefined,
+  reducers?: Reducers<StateOf<Value, T>, T> | null,
   options?: UseStateOptions<T>,
-): StateView<Value> & Pick<LiveState<Value, T>, keyof Calling | "change" | "older" | "shrink">;
+): StateView<StateOf<Value, T>> & Pick<LiveState<StateOf<Value, T>, T>, keyof Calling | "change" | "older" | "shrink">;
+
+export interface UsedStream<Part = unknown> extends StreamView<Part> {
+  /** Stops the stream that is shown. Resolves with false if it had ended. Rejects if the user may only read. */
+  stop(): Promise<boolean>;
+}
+
+/** Follows a text stream of a channel while the component is mounted, unless `topic` is null or undefined. */
+export function useStream<T = unknown, Name extends StreamName<T> = StreamName<T>>(
+  topic: Topic<T> | null | undefined,
+  name: Name,
+): UsedStream<StreamPart<T, Name>>;
+
+/** A question of the server that waits for this page. */
+export interface OpenQuestion<Data = any, Answer = unknown> {
+  /** It is the same if the asking handler runs again. */
+  readonly id: string;
+  readonly data: Data;
+  answer(answer: Answer): void;
+  /** The server gets `AskError::Refused` with this reason. */
+  refuse(reason: string): void;
+}
+
+/**
+ * Takes the server's questions of one name while the component is mounted, and returns the oldest open one, or null. A
+ * question that is withdrawn, or whose time is over, goes by itself. Unmounting refuses the open ones. `topic` is "@me".
+ */
+export function useQuestion<T = unknown, Name extends QuestionName<T> = QuestionName<T>>(
+  topic: Topic<T> | null | undefined,
+  name: Name,
+): OpenQuestion<QuestionData<T, Name>, QuestionAnswer<T, Name>> | null;

@@ -73,6 +73,9 @@ const LOADING = {
   hasOlder: false,
 };
 
+/** @type {import("./exosphere.js").StreamView} */
+const LOADING_STREAM = { id: null, text: "", data: [], status: "loading", error: null };
+
 /** @type {typeof import("./react.js").ExosphereProvider} */
 export function ExosphereProvider(props) {
   const { url, options = {}, client: given, children } = props;
@@ -310,6 +313,64 @@ export function useSharedState(topic, given, { rows, keepFor, on, onGap } = {}) 
   useEffect(() => binding.channel?.shared.wantRows(rows), [binding, rows]);
   const view = hasEnded(scope) ? LOADING : shown.binding === binding ? shown.view : kept;
   return { ...view, change: binding.change, ...binding.calls, ...binding.paging };
+}
+
+/**
+ * @param {string | null | undefined} topic
+ * @param {string} name
+ * @returns {import("./react.js").UsedStream<any>}
+ */
+export function useStream(topic, name) {
+  const { client, scope } = useProvided();
+  /** @type {{ scope: UserScope, topic: typeof topic, name: string, stream?: import("./exosphere.js").LiveStream }} */
+  const own = useMemo(() => ({ scope, topic, name }), [scope, topic, name]);
+  const [shown, setShown] = useState(null);
+  useEffect(() => {
+    if (client === null || own.topic === null || own.topic === undefined) return undefined;
+    // A component that `<Activity>` has hidden keeps its text until the new one has loaded.
+    own.stream = client.stream(own.topic, own.name, { onChange: (view) => setShown({ own, view }) });
+    return own.stream.close;
+  }, [client, own]);
+  const stop = useCallback(async () => !hasEnded(own.scope) && (own.stream?.stop() ?? false), [own]);
+  return { ...(shown?.own === own && !hasEnded(scope) ? shown.view : LOADING_STREAM), stop };
+}
+
+/**
+ * @param {string | null | undefined} topic
+ * @param {string} name
+ * @returns {import("./react.js").OpenQuestion<any, any> | null}
+ */
+export function useQuestion(topic, name) {
+  const { client, scope } = useProvided();
+  /** @type {[{ scope: UserScope, name: string, question: import("./react.js").OpenQuestion<any, any> }[], Function]} */
+  const [open, setOpen] = useState([]);
+  useEffect(() => {
+    if (client === null || topic === null || topic === undefined) return undefined;
+    /** @type {Set<import("./react.js").OpenQuestion<any, any>>} */
+    const questions = new Set();
+    const show = () => setOpen([...questions].map((question) => ({ scope, name, question })));
+    // A guest has no such channel, and gets no questions.
+    const channel = client.subscribe(topic, /** @type {object} */ ({ lasts: true, onState() {}, onGap() {} }));
+    channel.answer(name, (data, { id, signal }) => {
+      /** @type {import("./react.js").OpenQuestion<any, any>} */
+      let question;
+      return new Promise((answer, reject) => {
+        question = { id, data, answer, refuse: (reason) => reject(new Error(reason)) };
+        signal.addEventListener("abort", () => reject(signal.reason));
+        questions.add(question);
+        show();
+      }).finally(() => {
+        questions.delete(question);
+        show();
+      });
+    });
+    return () => {
+      channel.unsubscribe();
+      for (const { refuse } of questions) refuse("the page no longer shows the question");
+    };
+  }, [client, scope, topic, name]);
+  const [first] = open;
+  return first?.scope === scope && first.name === name && !hasEnded(scope) ? first.question : null;
 }
 
 /** What one `useChannel` has read of one topic, as one user. */

@@ -6,7 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use exosphere::{
@@ -15,6 +15,7 @@ use exosphere::{
         asking::{AskError, Question},
         *,
     },
+    network::set_calendar,
     sim::Cluster,
 };
 use tokio::{sync::Notify, time::sleep};
@@ -185,5 +186,50 @@ fn a_device_answers_a_burst_although_some_of_its_functions_hang() {
         let asks = (0..1_000).map(|number| press.ask(DOUBLE, number, WITHIN));
         let results = futures_util::future::join_all(asks).await;
         assert_eq!(results.iter().flatten().count(), 980);
+    });
+}
+
+/// Method: a sleep of the machine moves the calendar, and not the monotonic clock.
+#[test]
+fn no_device_begins_after_the_asking_machine_has_slept_past_the_timeout() {
+    let cluster = Cluster::builder(1).mount(App::new().sign_in(by_query)).start().unwrap();
+    cluster.run(async {
+        let evening = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
+        set_calendar(evening);
+        let runs = Arc::new(AtomicU32::new(0));
+        let waking = async {
+            sleep(WITHIN / 5).await;
+            set_calendar(evening + 4 * WITHIN);
+            let (client, me) = device(&cluster, 1).await;
+            count_runs(&me, &runs);
+            sleep(WITHIN).await;
+            client
+        };
+
+        let press = cluster.handle(0).user("press");
+        let (answer, _client) = tokio::join!(press.ask(DOUBLE, 1, WITHIN), waking);
+
+        assert_eq!((answer, runs.load(Relaxed)), (Err(AskError::NotBegun), 0));
+    });
+}
+
+#[test]
+fn a_device_that_reconnects_while_it_works_still_answers() {
+    let cluster = Cluster::builder(1).mount(App::new().sign_in(by_query)).start().unwrap();
+    cluster.run(async {
+        let (_client, me) = device(&cluster, 1).await;
+        me.answer(DOUBLE, async |number, _| {
+            sleep(4 * WITHIN).await;
+            Ok(2 * number)
+        });
+        let crash = async {
+            sleep(WITHIN).await;
+            cluster.crash(1);
+        };
+
+        let press = cluster.handle(0).user("press");
+        let (answer, ()) = tokio::join!(press.ask(DOUBLE, 1, 8 * WITHIN), crash);
+
+        assert_eq!(answer, Ok(2));
     });
 }

@@ -332,3 +332,47 @@ async fn a_channel_with_a_map_keeps_nothing_else() {
         assert!(error.contains("a channel with `map` or `table` has no"), "{error}");
     }
 }
+
+#[test]
+fn a_value_that_a_client_cannot_read_is_an_error_that_names_its_key_and_passes() {
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let map = cluster.topic(0, "/map/a").unwrap().map::<serde_json::Value>();
+        let client = cluster.connect(1, "/live").await.unwrap();
+        let mut early = client.shared_state::<Entries>("/map/a").await.unwrap();
+        map.set("newer", &"urgent".into()).await.unwrap();
+        map.set("good", &1.into()).await.unwrap();
+        let other = cluster.connect(2, "/live").await.unwrap();
+        let mut late = other.shared_state::<Entries>("/map/a").await.unwrap();
+
+        for state in [&mut early, &mut late] {
+            while state.current().unwrap() != entries([("good", 1)]) {
+                state.changed().await.unwrap();
+            }
+            let error = state.load_error().unwrap();
+            assert!(error.reason().contains("newer: invalid type"), "{error:?}");
+        }
+        map.set("newer", &2.into()).await.unwrap();
+        for state in [&mut early, &mut late] {
+            while state.current().unwrap() != entries([("good", 1), ("newer", 2)]) {
+                state.changed().await.unwrap();
+            }
+            assert_eq!(state.load_error(), None);
+        }
+    });
+}
+
+#[test]
+fn the_version_of_a_map_rises_with_its_changes() {
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let client = cluster.connect(1, "/live").await.unwrap();
+        let state = client.shared_state::<Entries>("/map/a").await.unwrap();
+        let mut last = state.confirmed().0;
+        for value in 0..4 {
+            let version = state.change::<()>("set", ("a", value)).await.unwrap().version;
+            assert!(version > last && version == state.confirmed().0, "{version}");
+            last = version;
+        }
+    });
+}

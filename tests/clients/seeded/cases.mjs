@@ -119,9 +119,9 @@ const CASES = {
     const [answering, runs] = [new Answering(), []];
     answering.add("stop", { run: (line) => (runs.push(line), Promise.reject(new Error("jammed"))), isActive: () => true });
     const ask = async (line) => {
-      const { ticket } = /** @type {any} */ (await answering.reply('{"exosphere:offer":"stop"}'));
+      const { ticket } = /** @type {any} */ (await answering.reply('{"exosphere:offer":"stop"}', "offer"));
       const begin = { ticket, id: `call.stop.1.checksum${line}`, withinMs: 60_000, data: line };
-      return answering.reply(JSON.stringify({ "exosphere:begin": begin })).catch(({ message }) => message);
+      return answering.reply(JSON.stringify({ "exosphere:begin": begin }), "begin").catch(({ message }) => message);
     };
     assert.deepEqual([await ask(1), await ask(1), await ask(2), runs], ["jammed", "jammed", "otherData", [1]]);
   },

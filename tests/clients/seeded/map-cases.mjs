@@ -37,6 +37,24 @@ async function followTable({ open, clock, cluster }) {
 }
 
 export const MAP_CASES = {
+  async "a query that follows the version of a table runs again with each change"(world) {
+    const { write } = await followTable(world);
+    let runs = 0;
+    await world.mount(({ React, useQuery, useSharedState }) => {
+      const table = useSharedState(BOARD);
+      const { reload, answer, isLoading } = useQuery(table, "search", "m");
+      React.useEffect(() => void reload(), [table.version]);
+      React.useEffect(() => void (runs += Number(answer !== undefined && !isLoading)), [isLoading]);
+    }).render({});
+    await world.clock.pass(3000);
+    const before = runs;
+    for (let number = 1; number <= 4; number++) {
+      write("key", number);
+      await world.clock.pass(3000);
+    }
+    assert.equal(runs - before, 4);
+  },
+
   async "the writes of a transaction appear together, and other messages pass them"(world) {
     const { table, copy, shown, write } = await followTable(world);
     const heard = [];

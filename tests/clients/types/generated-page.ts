@@ -1,7 +1,8 @@
 // A page that uses generated types. Only the compiler reads this file, in `npm run check`.
 
 import { connect } from "exosphere";
-import { useChannel, useQuery, useSharedState } from "exosphere/react";
+import { useChannel, usePresence, useQuery, useQuestion, useSharedState, useStream } from "exosphere/react";
+import * as topics from "./generated.ts";
 import type { Color, Hall, Lamps, List, Me, Task } from "./generated.ts";
 
 /** Compiles only if the value has exactly this type, which is not `any`. */
@@ -62,3 +63,64 @@ me.answer("stop", () => "stopped");
 // @ts-expect-error There is no such question.
 me.answer("start", () => true);
 client.subscribe("@me").answer<string>("any", (text) => text.length);
+
+// A generated function ties a topic to its table, so nothing needs a type argument.
+const seven = topics.list({ id: 7 });
+is<Task[]>()(await client.subscribe(seven).query("search", "a"));
+is<Task[] | undefined>()(client.follow(seven, { added: (tasks, task) => [...tasks, task] }).state);
+is<Task[] | undefined>()(useSharedState(seven, { added: (tasks, task) => [...tasks, task] }).state);
+is<Task[] | undefined>()(useSharedState<List>("/list/7", {}).state);
+is<Color>()(useSharedState(topics.hall()).state!.press);
+is<Task[] | undefined>()(useQuery(useSharedState(Math.random() ? seven : null), "search", "a").answer);
+useChannel(seven, { on: { added: (added) => is<Task>()(added) } });
+usePresence(seven);
+// @ts-expect-error The parameter is misspelt.
+topics.list({ ID: 7 });
+// @ts-expect-error That is the topic of another channel.
+useChannel<List>(topics.hall());
+// @ts-expect-error That is the topic of another channel.
+useSharedState<List>(topics.hall());
+// @ts-expect-error That is the topic of another channel.
+usePresence<List>(topics.hall());
+// @ts-expect-error There is no such event.
+useChannel(seven, { on: { aded() {} } });
+// @ts-expect-error There is no such event.
+useSharedState(seven, {}, { on: { aded() {} } });
+// @ts-expect-error There is no such event.
+client.subscribe(seven).on("aded", () => {});
+// @ts-expect-error There is no such handler.
+useChannel(seven).call("ad", task);
+// @ts-expect-error There is no such handler.
+useSharedState<List>("/list/7").change("nope", 1);
+// @ts-expect-error There is no such reducer.
+useSharedState(seven, { aded: (tasks: Task[]) => tasks });
+// @ts-expect-error There is no such reducer.
+client.follow(seven, { added: (tasks) => tasks, aded: (tasks: Task[]) => tasks });
+// @ts-expect-error The reducer has another state.
+useSharedState(seven, { added: (count: number) => count + 1 });
+// @ts-expect-error This channel has no handlers.
+useChannel(topics.me()).call("add");
+
+// Each hook's error has a code.
+is<string | undefined>()(useChannel(seven).error?.code);
+is<string | undefined>()(useSharedState(seven).error?.code);
+is<string | undefined>()(useStream(seven, "summary").error?.code);
+
+// Streams.
+is<readonly Color[]>()(useStream(seven, "summary").data);
+client.stream(seven, "summary", { onChange: ({ data }) => is<readonly Color[]>()(data) });
+is<string>()(useStream("/any", "name").text);
+// @ts-expect-error There is no such stream.
+useStream(seven, "sumary");
+// @ts-expect-error This channel has no streams.
+client.stream(topics.hall(), "summary");
+
+// Questions.
+const stop = useQuestion(topics.me(), "stop")!;
+is<number>()(stop.data);
+stop.answer(true);
+// @ts-expect-error The answer is a boolean.
+stop.answer("yes");
+// @ts-expect-error There is no such question.
+useQuestion(topics.me(), "start");
+me.answer("stop", (_, { signal }) => signal.aborted);

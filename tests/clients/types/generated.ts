@@ -9,6 +9,7 @@ export type Hall = {
   };
   state: { [key: string]: Color };
 };
+export const hall = (): string & { readonly table?: Hall } => `/hall`;
 
 /** The channel `/lamps`. */
 export type Lamps = {
@@ -24,6 +25,7 @@ export type Lamps = {
   };
   state: { [key: string]: Color };
 };
+export const lamps = (): string & { readonly table?: Lamps } => `/lamps`;
 
 /** The channel `/list/{id}`. */
 export type List = {
@@ -41,8 +43,12 @@ export type List = {
     added: Task;
     zoo: Zoo;
   };
+  streams: {
+    summary: Color;
+  };
   state: Task[];
 };
+export const list = (path: { id: string | number | bigint }): string & { readonly table?: List } => `/list/${path.id}`;
 
 /** The channel `@me`. */
 export type Me = {
@@ -53,6 +59,7 @@ export type Me = {
     stop(data: number): boolean;
   };
 };
+export const me = (): string & { readonly table?: Me } => `@me`;
 
 export type Adjacent = {
   t: "Nothing";
@@ -119,11 +126,14 @@ export type Zoo = {
     Green?: null;
     Red?: null;
   };
-  by_number: { [key: string]: Color[] };
+  by_number: { [key: number]: Color[] };
   external: External[];
   me: Me_;
   pages: [PageOfUint8, PageOfString];
-  [key: string]: unknown;
+  [key: string]: unknown | Adjacent[] | {
+    Green?: null;
+    Red?: null;
+  } | { [key: number]: Color[] } | External[] | Me_ | [PageOfUint8, PageOfString];
 };
 
 /** A large integer. Beyond 2^53 it arrives as a `bigint`, which `App::widen_int64` adds here. */

@@ -69,7 +69,8 @@ async fn stop(
 ) -> Result<StatusCode, Problem> {
     let act = async {
         let node = operator.node();
-        let stream = node.cluster().stream(&name).map_err(Problem::invalid)?;
+        node.cluster().stream(&name).map_err(Problem::invalid)?;
+        let stream = node.kept_stream(&name).ok_or_else(|| Problem::missing("stream"))?;
         let latest = node.stream_report(&name).await.ok_or_else(|| Problem::missing("stream"))?;
         let run = run.as_ref().unwrap_or(&latest.run);
         if stream.stop_run(run).await? {

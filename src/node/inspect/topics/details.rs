@@ -1,17 +1,18 @@
 //! What Tower Control shows of topics beyond their reports: what applies to them, and the streams that they carry.
 
-use std::num::NonZeroUsize;
+use std::{num::NonZeroUsize, sync::Arc};
 
 use super::{calendar, millis, subscription_report};
 use crate::{
     api::{
         reports::{StreamReport, TopicDetails, TopicLimits},
-        streams::{self, report::KeptRun},
+        streams::{self, TextStream, report::KeptRun},
+        topic::Topic,
         websocket::WebSocket,
     },
     id::TopicName,
     node::Node,
-    proto::{Core, Pattern},
+    proto::{Core, Pattern, streams::CHANNEL_STREAMS},
     report::{Page, SubscriptionReport},
 };
 
@@ -71,18 +72,41 @@ impl Node {
         after: Option<&TopicName>,
         limit: NonZeroUsize,
     ) -> Page<StreamReport> {
-        let topics = self.topic_reports(&streams::topic_of(prefix), after, limit).await;
-        let mut items = Vec::new();
-        for topic in topics.items {
-            items.extend(self.latest_run(&topic.name).await.map(|run| self.run_report(&run)));
-            tokio::task::yield_now().await;
+        let mut page = Page { items: Vec::new(), next: None, total: None, unanswered: Vec::new() };
+        for prefix in topics_for(prefix) {
+            let room = NonZeroUsize::new(limit.get().saturating_sub(page.items.len()));
+            let topics =
+                self.topic_reports(&prefix, after, room.unwrap_or(NonZeroUsize::MIN)).await;
+            for topic in topics.items {
+                page.items
+                    .extend(self.latest_run(&topic.name).await.map(|it| self.run_report(&it)));
+                tokio::task::yield_now().await;
+            }
+            page.next = topics.next;
+            if page.next.is_some() {
+                break;
+            }
         }
-        Page { items, next: topics.next, total: None, unanswered: Vec::new() }
+        page
+    }
+
+    /// Returns the kept stream that operators know by this name.
+    pub(crate) fn kept_stream(&self, name: &str) -> Option<TextStream> {
+        let topic = self.kept_topic_of(name)?;
+        Some(TextStream::new(Topic::new(topic, Arc::clone(&self.inner.hub))))
+    }
+
+    fn kept_topic_of(&self, stream: &str) -> Option<TopicName> {
+        let is_kept = |topic: &TopicName| {
+            let log = |core: &Core| Some(core.replica().topics().by_name(topic)?.log.len());
+            self.inner.hub.read(log) > Some(0)
+        };
+        topics_for(stream).filter_map(|topic| TopicName::parse(&topic).ok()).find(is_kept)
     }
 
     /// Returns a stream with its text, if anything of it is kept.
     pub(crate) async fn stream_report(&self, name: &str) -> Option<StreamReport> {
-        let run = self.latest_run(&streams::topic_of(name)).await?;
+        let run = self.latest_run(&self.kept_topic_of(name)?).await?;
         let (text, cut) = run.text();
         Some(StreamReport { text: Some(text), cut, ..self.run_report(&run) })
     }
@@ -98,6 +122,12 @@ impl Node {
     fn run_report(&self, run: &KeptRun) -> StreamReport {
         run.report(|writer| self.members().with_unannounced().get(writer).is_some())
     }
+}
+
+/// Returns the topics that a stream's name may stand for, in their order: that of a channel's stream, and of any other.
+fn topics_for(name: &str) -> impl Iterator<Item = String> + use<> {
+    let of_channel = name.starts_with('/').then(|| format!("{CHANNEL_STREAMS}{name}"));
+    of_channel.into_iter().chain([streams::topic_of(name)])
 }
 
 /// Reports the limits of a topic's log and history. A topic that does not exist gets the node's general log limits.

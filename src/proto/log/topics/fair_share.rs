@@ -1,7 +1,8 @@
 //! Decides what is evicted when a node has too many topics, or its topics take too much memory.
 //!
 //! A person who holds more than a fair share of the memory loses messages first: messages of any kind, in the topics
-//! that only this person reads. After that, the cheapest loss comes first:
+//! that only this person reads. While text streams hold over a quarter, they are next: the ended ones of the topic whose
+//! streams take most, the oldest first. After that, the cheapest loss comes first:
 //!
 //! 1. The history of topics without sessions, least recently used first.
 //! 2. The history of other topics, largest first. Their sessions have these messages.
@@ -13,16 +14,27 @@
 //! `Readers::settled` returns the position that all readers of a topic have reached, and `stable` is what all nodes
 //! have stored. `release` drops only messages that both cover. `shrink` drops any, as lost.
 
-use std::collections::{BTreeMap, BinaryHeap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+    ops::Bound,
+};
 
 use super::{TopicKey, TopicState, Topics};
-use crate::proto::{Position, sessions::audience::Identity};
+use crate::proto::{
+    Position,
+    log::streams::{STREAMS, owner},
+    sessions::audience::Identity,
+};
 
 /// How many topics that a subscription still needs are skipped in the search for one to evict.
 const MAX_SKIPPED: usize = 64;
 
 /// A fair share is at least this part of the limit, however many share it.
 const LEAST_SHARE: usize = 16;
+
+/// Up to this part of the limit, streams are evicted as any history is.
+const SHARE_OF_STREAMS: usize = 4;
 
 /// The facts about readers that an eviction needs.
 pub(in crate::proto) struct Readers<'a> {
@@ -43,6 +55,23 @@ impl Topics {
     /// Returns how many messages that nobody waited for were evicted at a limit of the node.
     pub fn evicted(&self) -> u64 {
         self.evicted_history_messages
+    }
+
+    /// Returns the topic of a stream that was evicted since the last call, if there is one.
+    #[cfg(feature = "node")]
+    pub(in crate::proto) fn take_evicted_stream(&mut self) -> Option<crate::id::TopicName> {
+        self.evicted_stream.take()
+    }
+
+    /// Returns the topics of the streams whose topics' names begin with `prefix`.
+    pub(in crate::proto) fn streams<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = (TopicKey, &'a TopicState)> {
+        let topics = self.range((Bound::Included(prefix), Bound::Unbounded));
+        topics
+            .take_while(move |(name, _)| name.starts_with(prefix))
+            .map(|(_, key)| (key, self.get(key)))
     }
 
     /// Returns how many topics have no sessions, and so may be evicted for new ones.
@@ -89,9 +118,9 @@ impl Topics {
 
     /// Drops messages until all logs together take `limit_bytes` or less. Returns the topics that lost some.
     ///
-    /// It drops in four steps, and stops as soon as the logs fit. First come the topics of single users who exceed a
-    /// fair share, then the least recently used topics without sessions. Next come messages that all readers have, and
-    /// last any messages of the largest users and topics.
+    /// It drops in steps, and stops as soon as the logs fit. First come the topics of single users who exceed a fair
+    /// share, then streams that exceed theirs, then the least recently used topics without sessions. Next come messages
+    /// that all readers have, and last any messages of the largest users and topics.
     pub(in crate::proto) fn fit(
         &mut self,
         limit_bytes: usize,
@@ -102,6 +131,9 @@ impl Topics {
             let Shares { people, shared } = self.shares(readers);
             let fair_bytes = limit_bytes / (people.len() + shared.len()).clamp(1, LEAST_SHARE);
             self.drop_largest(people, (limit_bytes, fair_bytes), readers, &mut shrunk);
+        }
+        if self.bytes() > limit_bytes {
+            self.drop_streams(limit_bytes, readers, &mut shrunk);
         }
         while self.bytes() > limit_bytes
             && let Some(key) = self.empty_least_used(readers)
@@ -120,6 +152,41 @@ impl Topics {
         shrunk.sort_unstable();
         shrunk.dedup();
         shrunk
+    }
+
+    /// Drops streams that have ended, until all logs fit into `limit_bytes`, or the streams into their share of it. Adds
+    /// the affected topics to `shrunk`.
+    fn drop_streams(
+        &mut self,
+        limit_bytes: usize,
+        readers: &Readers<'_>,
+        shrunk: &mut Vec<TopicKey>,
+    ) {
+        let mut of_owners = BTreeMap::<&str, StreamShare>::new();
+        for (key, topic) in self.streams(STREAMS) {
+            let share = of_owners.entry(owner(&topic.name)).or_default();
+            share.bytes += topic.log.bytes();
+            let run = topic.log.stream.as_ref().and_then(|runs| runs.idle_run());
+            share.idle.extend(run.map(|run| Reverse((run, key))));
+        }
+        let mut shares = Vec::from_iter(of_owners.into_values());
+        let mut total_bytes: usize = shares.iter().map(|share| share.bytes).sum();
+        let mut largest: BinaryHeap<_> = shares.iter().map(|share| share.bytes).zip(0..).collect();
+        while self.bytes() > limit_bytes
+            && total_bytes > limit_bytes / SHARE_OF_STREAMS
+            && let Some((_, at)) = largest.pop()
+        {
+            let share: &mut StreamShare = &mut shares[at];
+            let Some(Reverse((_, key))) = share.idle.pop() else { continue };
+            let before = self.bytes();
+            let settled = (readers.settled)(key, self.get(key));
+            let kept_bytes = 0;
+            self.release(key, settled.as_ref(), readers.stable, kept_bytes);
+            shrunk.push(key);
+            share.bytes -= before - self.bytes();
+            total_bytes -= before - self.bytes();
+            largest.push((share.bytes, at));
+        }
     }
 
     /// Drops messages that all readers have, largest log first, until all logs fit into `limit_bytes`. Adds the
@@ -196,8 +263,12 @@ impl Topics {
     ) {
         let (topic, ledger) = self.change(key);
         let released = topic.log.release(settled, stable, bytes, ledger);
+        let stream = topic.log.stream.as_ref().filter(|_| released > 0).map(|_| topic.name.clone());
         if topic.log.history.messages > 0 {
             self.evicted_history_messages += released;
+        }
+        if stream.is_some() {
+            self.evicted_stream = stream;
         }
     }
 }
@@ -209,6 +280,14 @@ struct Shares {
     people: Vec<MemoryShare>,
     /// One share for each other topic.
     shared: Vec<MemoryShare>,
+}
+
+/// The streams of one owner.
+#[derive(Debug, Default)]
+struct StreamShare {
+    bytes: usize,
+    /// Those that nobody writes, by their runs, the oldest first.
+    idle: BinaryHeap<Reverse<(u64, TopicKey)>>,
 }
 
 /// The topics that count against one user of memory, the largest first.

@@ -28,6 +28,7 @@ import { ConnectionError, Outage, RANK, TimeoutError } from "./errors.js";
 import { closedWith, HTTP_TIMEOUT_MS, readPage, readState, request, sendBeacon, unreachable } from "./http.js";
 import { encodeWatchList, Postman, VERSION } from "./postman.js";
 import { FollowedStates } from "./state.js";
+import { FollowedStream } from "./streams.js";
 import { chooseTransports, TRANSPORTS } from "./transports.js";
 
 // The initial timeouts of `parameters` or `token`, and of an attempt. A node gives a guard 10 s.
@@ -175,6 +176,11 @@ export class Client {
     return this.#states.follow(topic, reducers, options);
   }
 
+  /** @type {(topic: string, name: string, options?: import("../exosphere.js").StreamOptions<any>) => import("../exosphere.js").LiveStream<any>} */
+  stream(topic, name, options = {}) {
+    return new FollowedStream(this.#postman, { topic, name }, options);
+  }
+
   /** @type {(topic: string) => object | undefined} For a hook's first render: the view of a state that `keepFor` has kept. */
   keptView(topic) {
     return this.#states?.keptView(topic);
@@ -229,6 +235,7 @@ export class Client {
   close() {
     if (this.#phase.name === "closed") return;
     const { outbox, isOpen, session } = this.#postman;
+    this.#postman.abandonQuestions();
     outbox.releaseAdopted();
     // The application may close its client in `pagehide`.
     if (!isOpen) this.#sendBeforeExit(true);
@@ -336,6 +343,7 @@ export class Client {
    * @param {boolean} mayReturn
    */
   #handlePageExit(mayReturn) {
+    this.#postman.abandonQuestions();
     const { needsBeacon } = this.#sendBeforeExit(this.#persistence.storage === null);
     this.#confirm();
     // A browser may leave the connection of a cached page open. Its user would then count as present.

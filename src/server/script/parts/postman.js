@@ -19,6 +19,8 @@ export const VERSION = 1;
 const LAST_EVENTS_MS = 1000;
 // The longest list of paused topics that a node reads from a poll, in characters.
 const PAUSED_LENGTH_LIMIT = 2048;
+// How much of the reason for refusing a question is sent.
+const REASON_LENGTH = 10_000;
 // The delay before the client asks again whose login an author has used.
 const VERIFY_RETRY_MS = 1000;
 // After this many characters, a node sends a mark at once, unless its last mark is stuck in a backlog.
@@ -224,12 +226,17 @@ export class Postman {
   tryAnswer(frame) {
     if (frame.ask === undefined) return false;
     const question = readMessage(frame);
-    const reply = this.answering.reply(question);
+    const reply = this.answering.reply(question, frame.ask);
     if (reply === undefined && this.#options.onQuestion === undefined) return false;
     const askApplication = async () => this.encode((await this.#options.onQuestion(this.decode(question))) ?? "");
     // The next message does not wait for the answer, which may need input from the user.
     this.#answer(frame.ask, reply?.then((value) => writeJson(value)) ?? askApplication());
     return true;
+  }
+
+  /** Lets the nodes know that this page will not answer its open questions. */
+  abandonQuestions() {
+    for (const id of this.answering.abandon()) this.#sendAnswer(`answer:${id}`, '"abandoned"').catch(() => {});
   }
 
   /** Confirms the last message without waiting for a mark, because the page or its WebSocket may be gone before the next one. */
@@ -264,6 +271,7 @@ export class Postman {
 
   /** Forgets the session, because another connection has taken it over, or it has ended. */
   forgetSession() {
+    this.answering.abandon();
     this.session = this.position = null;
     this.save();
   }
@@ -470,6 +478,7 @@ export class Postman {
     this.#rejectOtherUsers(isCurrentUser);
     if (isOther) this.emit("onUser", user);
     if (!resumed) {
+      this.answering.abandon();
       this.questions.fail(new Error(SESSION_ENDED), ({ isStored }) => isStored);
       this.outbox.reject(({ isAnswered }) => isAnswered, new Error(SESSION_ENDED));
       this.channels.handleNewSession();
@@ -585,17 +594,30 @@ export class Postman {
   /** @type {(id: string, answering: Promise<any>) => Promise<void>} Sends the answer if there is one, or a refusal if the promise rejects. */
   async #answer(id, answering) {
     const { session } = this;
-    let name = `answer:${id}`;
-    let reply;
-    try {
-      reply = await answering;
-    } catch (error) {
-      [name, reply] = [`refusal:${id}`, String(error?.message ?? error)];
-    }
+    const send = (/** @type {string} */ name, /** @type {unknown} */ reply) =>
+      reply !== undefined && session === this.session ? this.#sendAnswer(name, reply) : undefined;
+    const refuse = (/** @type {any} */ error) =>
+      send(`refusal:${id}`, String(error?.message ?? error).slice(0, REASON_LENGTH));
+    const answer = async (/** @type {unknown} */ reply) => {
+      try {
+        await send(`answer:${id}`, reply);
+      } catch (error) {
+        // An answer that cannot be sent, such as one that is too large, must not leave the node waiting.
+        refuse(error)?.catch(() => {});
+        throw error;
+      }
+    };
+    await answering.then(answer, refuse).catch((error) => this.fail(error));
+  }
+
+  /** @type {(name: string, reply: unknown) => Promise<unknown>} */
+  #sendAnswer(name, reply) {
     // Only the session that was asked can answer, and it has one user.
-    const author = { user: this.currentUser.key, isInSession: true };
-    if (reply !== undefined && session === this.session)
-      this.outbox.push(reply, { name, author, overtakes: true }).catch((error) => this.fail(error));
+    return this.outbox.push(reply, {
+      name,
+      author: { user: this.currentUser.key, isInSession: true },
+      overtakes: true,
+    });
   }
 }
 

@@ -252,7 +252,7 @@ class FollowedState {
     await this.#map.untilShown();
     if (Number.isSafeInteger(answer?.version)) return answer;
     // The handler has changed nothing. The copy may not be loaded yet.
-    return { version: Math.max(0, this.#copy.version), data: answer };
+    return { version: this.#map.isLoaded ? (this.view.version ?? 0) : Math.max(0, this.#copy.version), data: answer };
   }
 
   /** @type {(name: string, data?: any, options?: CallOptions) => Promise<any>} */
@@ -468,11 +468,14 @@ class FollowedState {
 
   /** @param {StateCopy} copy */
   #render({ failures, room, isPagingRefused, isRestored }) {
-    const { state, confirmed, version } = this.#optimistic;
+    const { state, confirmed } = this.#optimistic;
+    let { version } = this.#optimistic;
     const hasOlder = room > 0 && !isPagingRefused;
     const revision = `${this.#optimistic.revision} ${failures} ${hasOlder} ${isRestored}`;
     if (version < 0 || (revision === this.#revision && confirmed === this.view.confirmed)) return;
     this.#revision = revision;
+    // A map has no version of its own, so this counts its confirmed states.
+    if (this.#map.isLoaded) version = (this.view.version ?? -1) + Number(confirmed !== this.view.confirmed);
     const error = failures > 0 ? this.view.error : null;
     this.#show({ state, confirmed, version, status: "ready", error, hasOlder, ...(isRestored && { stale: true }) });
   }

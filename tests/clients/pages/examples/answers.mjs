@@ -1,128 +1,136 @@
-// The example `answers`: with `useChat` of the AI SDK, and with its own page.
+// The example `answers`, with its own page and with React's hooks: streams and questions through reloads and kills.
 //
 //   node pages/examples/answers.mjs PROGRAM [--chromium PATH] [--pictures FOLDER]
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
 import { readArguments, run, TIMEOUT } from "../../support/clients.mjs";
-import { bundle, eventually, gateway, nginx, startNode } from "../../support/processes.mjs";
+import { bundle, eventually, gateway, startNode } from "../../support/processes.mjs";
 import { launch } from "../../support/proxied-site.mjs";
 
-const { named } = readArguments("PROGRAM", 1);
+const { alone: [program], named } = readArguments("PROGRAM", 1);
 
-const COMPONENT = readFileSync(new URL("../../../../examples/answers/Chat.jsx", import.meta.url), "utf8");
-const CHAT = `${COMPONENT}
+const HOOKS = `
+  import { StrictMode } from "react";
   import { createRoot } from "react-dom/client";
-  createRoot(document.querySelector("main")).render(<Chat id="long" />);
+  import { ExosphereProvider, useChannel, useQuestion, useStream } from "exosphere/react";
+
+  function Chat({ topic }) {
+    Object.assign(window, { chat: useChannel(topic), answer: useStream(topic, "answer"), count: useQuestion("@me", "count") });
+    window.wrong = useStream(topic, "anser");
+    (window.shown ??= []).push([topic, answer.text]);
+    return null;
+  }
+  const root = createRoot(document.querySelector("main"));
+  const options = { transports: ["long-polling"] };
+  window.show = (topic) => root.render(<StrictMode><ExosphereProvider url="/live?user=react" options={options}><Chat topic={topic} /></ExosphereProvider></StrictMode>);
 `;
 
+const counted = (last) => Array.from({ length: last }, (_, at) => `${at + 1} `).join("");
+
 await run(400_000, async () => {
-  const start = () => startNode(process.argv[2]);
-  const nodes = [await start(), await start(), await start()];
+  const nodes = [await startNode(program), await startNode(program), await startNode(program)];
   const [writer, doomed, last] = nodes;
-  await fetch(`${writer.url}/api/chat`, { method: "POST", headers: { "Content-Type": "application/json" }, body: '{"id": "meet", "messages": [{"parts": [{"text": "1"}]}]}' });
-  for (const node of nodes) await eventually("the nodes have met", async () => (await node.get("/api/chat/meet/stream")).includes('"finish"'));
-  for (const id of ["meet", "%2Fmeet", "guest%2Fmeet", "..%2Fguest%2Fmeet"]) {
-    const answer = await fetch(`${writer.url}/api/chat/${id}/stream`, { headers: { Cookie: "user=eve" } });
-    assert.notEqual(answer.status, 200, `another user reads ${id}`);
-  }
-
-  let target = writer;
-  const proxy = await nginx([() => target?.port ?? null], "/", true);
-  const front = await gateway(() => proxy);
+  for (const node of nodes) await eventually("a node is ready", async () => (await fetch(`${node.url}/healthz`)).ok);
+  let target = doomed;
+  const front = await gateway(() => target.port);
   const browser = await launch(named);
-  const page = await browser.newPage();
-  page.setDefaultTimeout(TIMEOUT);
-  const script = await bundle(CHAT, { minify: true });
-  await page.route("**/sdk", (route) => route.fulfill({ contentType: "text/html", body: '<main></main><script src="/sdk.js"></script>' }));
-  await page.route("**/sdk.js", (route) => route.fulfill({ contentType: "text/javascript", body: script }));
-  await Promise.all([page.waitForResponse("**/stream"), page.goto(`${front.url}/sdk`)]);
-  const answer = 'document.querySelector("p:last-of-type")?.textContent';
-  const alerts = (text) => page.waitForFunction((text) => document.querySelector("[role=alert]").textContent.slice(0, text.length || 1) === text, text);
-  await page.click("text=Ask");
-  await page.waitForFunction(`${answer}?.length > 100`);
-  target = doomed;
-  front.cut();
-  await page.reload();
-  await page.waitForFunction(`${answer}?.length > 100`);
-  // The proxy ends the body as if it were complete, and then answers with 502.
-  target = null;
-  await doomed.kill();
-  const whole = Array.from({ length: 2000 }, (_, at) => `${at + 1} `).join("");
-  const atKill = await page.evaluate(`${answer}.length`);
-  // A slow page may have received the whole answer, and not yet show it.
-  const isWhole = `${answer}.endsWith("2000 ")`;
-  await page.waitForFunction(`${isWhole} || document.querySelector("[role=alert]").textContent.startsWith("The answer is cut off")`);
-  if (!(await page.evaluate(isWhole))) await page.waitForResponse((response) => response.status() === 502);
-  target = last;
-  await page.waitForFunction(isWhole);
-  await eventually("the answer has ended", async () => (await last.get("/api/chat/long/stream")).includes('"finish"'));
-  await alerts("");
-  assert.deepEqual(await page.locator("p").allTextContents(), [whole]);
-
-  // A refused question, and a stream that has failed, keep their errors and cause no further request.
-  let resumes = 0;
-  page.on("request", (request) => (resumes += Number(request.url().endsWith("/stream"))));
-  await page.route("**/api/chat", (route) => route.fulfill({ status: 429, body: "too many questions" }), { times: 1 });
-  await page.click("text=Ask");
-  await alerts("too many questions");
-  // A draining node refuses the question, and the page asks again.
-  await page.route("**/api/chat", (route) => route.fulfill({ status: 503, body: "draining" }), { times: 1 });
-  await page.click("text=Ask");
-  await page.waitForFunction(`document.querySelectorAll("p").length === 4 && ${answer}.length > 20`);
-  await page.click("text=Stop");
-  const stopped = async () => (await writer.get("/api/chat/long/stream")).includes('"stream":"stopped"');
-  await eventually("the answer is stopped", stopped);
-  const failing = await start();
-  target = failing;
-  await eventually("the new node has met the others", async () => (await failing.get("/api/chat/meet/stream")).includes('"finish"'));
-  await page.click("text=Ask");
-  await page.waitForFunction(`document.querySelectorAll("p").length === 6 && ${answer}.length > 20`);
-  assert.equal(resumes, 0);
-  target = last;
-  await failing.kill();
-  await alerts("the writer's node is gone");
-
-  // The GET after a reload meets an error of the proxy, and then a node that never answers.
-  await page.route("**/stream", () => {}, { times: 1 });
-  await page.route("**/stream", (route) => route.fulfill({ status: 502 }), { times: 1 });
-  await page.reload();
-  await alerts("the writer's node is gone");
-  const atFailure = resumes;
-
-  // The example's page, on the writer's node and on another one.
-  const other = await browser.newPage({ viewport: { width: 375, height: 667 } });
-  other.setDefaultTimeout(TIMEOUT);
-  const text = (of) => of.locator("#answer").textContent();
-  const ask = async (question) => {
+  const open = async (url, options) => {
+    const page = await browser.newPage(options);
+    page.setDefaultTimeout(TIMEOUT);
+    await page.goto(url);
+    return page;
+  };
+  const text = (page) => page.locator("#answer").textContent();
+  const ask = async (page, question) => {
     await page.fill("#question", question);
     await page.click("text=Ask");
-    await page.waitForFunction('document.body.dataset.state === "writing" && answer.textContent.length > 60');
-    await other.goto("about:blank");
-    await other.goto(`${front.url}/#own`);
-    await other.waitForFunction('document.body.dataset.state === "writing" && answer.textContent.length > 60');
   };
-  await other.goto(`${front.url}/#own`);
-  assert.equal(resumes, atFailure);
-  await page.goto(`${writer.url}/#own`);
-  await ask("count to 60000");
+  /** Returns after how many ms a page has a state. */
+  const reach = async (page, state) => {
+    const began = performance.now();
+    await page.waitForSelector(`[data-state=${state}]`);
+    return Math.round(performance.now() - began);
+  };
+  const page = await open(`${writer.url}/#own`);
+  const other = await open(`${front.url}/#own`, { viewport: { width: 375, height: 667 } });
+  await reach(other, "idle");
+  await ask(page, " ");
+  await page.waitForSelector("text=Ask something.");
+
+  // The other page learns of the start, and has each number once, through a reload and the death of its node.
+  await ask(page, "count to 4000");
+  await page.click("#approval >> text=Yes");
+  await other.waitForFunction("answer.textContent.length > 100");
+  await other.reload();
+  await other.waitForFunction('answer.textContent.startsWith("1 2 3 ")');
   assert.equal(await other.evaluate("document.body.scrollWidth"), 375);
-  await other.route("**/events", (route) => route.fulfill({ status: 502 }), { times: 1 });
-  front.cut();
-  await other.waitForFunction(`answer.textContent.length > ${(await text(other)).length} + 1000`);
+  target = last;
+  await doomed.kill();
+  await reach(other, "finished");
+  assert.equal(await text(other), counted(4000));
+  await other.reload();
+  await reach(other, "finished");
+  assert.equal(await text(other), counted(4000));
+
+  // A stop withdraws the open question. A reload and a closed page end it, long before its minute.
+  await ask(page, "count to 5");
+  await page.waitForSelector("#approval >> text=count to 5");
+  if (named.pictures !== undefined) await page.screenshot({ path: `${named.pictures}/answers-question.png` });
   await other.click("#stop");
-  for (const each of [page, other]) {
-    await each.waitForSelector("[data-state=stopped]");
-    assert.ok((await text(each)).trim().split(" ").every((word, at) => word === String(at + 1)), "each number comes once");
+  await page.waitForSelector("#approval", { state: "hidden" });
+  await reach(page, "stopped");
+  const endedAfterMs = [];
+  const leaving = await open(`${writer.url}/#own`);
+  // Without `pagehide`, this is as a reload after a crash.
+  const crashing = await browser.newPage();
+  await crashing.addInitScript(() => globalThis.addEventListener("pagehide", (event) => event.stopImmediatePropagation()));
+  await crashing.goto(`${writer.url}/#own`);
+  for (const asked of [page, crashing, leaving]) {
+    await ask(asked, "count to 5");
+    await asked.waitForSelector("#approval >> text=count to 5");
+    await reach(other, "writing");
+    await (asked === leaving ? asked.goto("about:blank") : asked.reload());
+    endedAfterMs.push(await reach(other, "failed"));
   }
-  await ask("what is this?");
+  assert.ok(Math.max(...endedAfterMs) < 30_000, `${endedAfterMs}`);
+
+  // The hooks, without a WebSocket.
+  const react = await browser.newPage();
+  react.setDefaultTimeout(TIMEOUT);
+  await react.route("**/hooks", (route) => route.fulfill({ contentType: "text/html", body: "<main></main>" }));
+  await react.goto(`${last.url}/hooks`);
+  await react.addScriptTag({ content: await bundle(HOOKS, { format: "iife" }) });
+  await react.evaluate('show("/chat/hooks")');
+  await react.waitForFunction('window.answer?.status === "idle" && wrong.status === "refused"');
+  assert.equal(await react.evaluate("wrong.error.code"), "not_found");
+  await react.evaluate('chat.call("ask", "count to 60000")');
+  await react.waitForFunction("count?.data === 60000");
+  await react.evaluate("count.answer(true)");
+  await react.waitForFunction("count === null && answer.text.length > 500");
+  assert.equal(await react.evaluate("answer.stop()"), true);
+  await react.waitForFunction('answer.status === "stopped"');
+  assert.ok(counted(60_000).startsWith(await react.evaluate("answer.text")));
+  await react.evaluate('chat.call("ask", "count to 7")');
+  await react.waitForFunction('count?.data === 7 && answer.status === "writing" && answer.text === ""');
+  await react.evaluate("answer.stop()");
+  await react.waitForFunction("count === null");
+  await react.evaluate('chat.call("ask", "count to 8")');
+  await react.waitForFunction("count?.data === 8");
+  await react.evaluate('count.answer("x".repeat(1_200_000))');
+  await react.waitForFunction('answer.status === "failed"', undefined, { timeout: 30_000 });
+  await react.evaluate('show("/chat/empty")');
+  await react.waitForFunction('answer.status === "idle"');
+  assert.deepEqual(await react.evaluate('shown.filter(([topic, text]) => topic === "/chat/empty" && text !== "")'), []);
+
+  // The death of the writer's node. A further node keeps the majority.
+  const further = await startNode(program);
+  await eventually("the further node is ready", async () => (await fetch(`${further.url}/healthz`)).ok);
+  await ask(page, "what is this?");
+  await other.waitForFunction("answer.textContent.length > 60");
   if (named.pictures !== undefined) await other.screenshot({ path: `${named.pictures}/answers.png` });
-  await page.fill("#question", "");
-  const killed = performance.now();
   await writer.kill();
-  await other.waitForSelector("[data-state=failed]");
-  const failedAfterMs = Math.round(performance.now() - killed);
+  const failedAfterMs = await reach(other, "failed");
   assert.match(await text(other), /^This answer is a stream/);
   await browser.close();
-  return { atKill, of: whole.length, failedAfterMs };
+  return { endedAfterMs, failedAfterMs };
 });
