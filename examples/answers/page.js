@@ -1,6 +1,6 @@
 // Shows the stream of one chat, and lets its user agree before the server counts.
 
-import { connect } from "/exosphere.mjs";
+import { connect } from "./exosphere.mjs";
 
 /** @type {(selector: string) => any} */
 const $ = (selector) => document.querySelector(selector);

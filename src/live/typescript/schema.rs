@@ -111,7 +111,8 @@ impl Printer<'_> {
         let key = if has_integer_keys { "number" } else { "string" };
         let mut values = Vec::from_iter(unnamed.into_iter().map(|value| self.print(value)));
         // In TypeScript, the named fields must fit the type of the others.
-        for (_, field, is_required) in named.iter().filter(|_| !has_integer_keys) {
+        let all_fit = has_integer_keys || values.iter().any(|value| value == "unknown");
+        for (_, field, is_required) in named.iter().filter(|_| !all_fit) {
             let all = [Some(self.print(field)), (!is_required).then(|| "undefined".to_owned())];
             for value in all.into_iter().flatten() {
                 if !values.contains(&value) {

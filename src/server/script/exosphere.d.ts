@@ -410,7 +410,9 @@ export type StateOf<Value, T> = [T] extends [StateTable]
     ? T["state"]
     : [Value] extends [StateTable]
       ? T["state"]
-      : Value
+      : [Value] extends [T["state"]]
+        ? Value
+        : T["state"]
   : Value;
 type StateTable = { calls: object; events: object; state: unknown };
 

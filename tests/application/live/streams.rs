@@ -93,7 +93,8 @@ fn each_reader_gets_the_text_whole_and_once() {
             let read = async |delay: usize| {
                 sleep(delay as u32 * MILLI).await;
                 let client = cluster.connect(1, "/live?user=ana");
-                let client = if delay.is_multiple_of(2) { client.long_polling_only() } else { client };
+                let client =
+                    if delay.is_multiple_of(2) { client.long_polling_only() } else { client };
                 let client = client.await.unwrap();
                 let mut draft =
                     client.subscribe(TICKET).await.unwrap().stream("draft").await.unwrap();

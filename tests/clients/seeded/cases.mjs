@@ -21,6 +21,7 @@ import { SAVING } from "./saving-cases.mjs";
 import { SENDING_CASES } from "./sending-cases.mjs";
 import { STALL_CASES } from "./stall-cases.mjs";
 import { STATE_CASES } from "./state-cases.mjs";
+import { STREAM_CASES } from "./stream-cases.mjs";
 import { TOKEN_CASES, TOKENS_ON_EACH_TRANSPORT } from "./token-cases.mjs";
 import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 import { newWorld } from "./world.mjs";
@@ -35,6 +36,7 @@ const CASES = {
   ...LIST_CASES,
   ...STATE_CASES,
   ...MAP_CASES,
+  ...STREAM_CASES,
   ...CALL_CASES,
   ...STALL_CASES,
   ...DISPLAY_CASES,

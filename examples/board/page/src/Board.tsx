@@ -2,7 +2,7 @@
 
 import { useChannel, useClient, useConnection, usePresence, useSharedState } from "exosphere/react";
 import { useCallback, useRef, useState, useSyncExternalStore } from "react";
-import type { BoardChannel, Cursor, Me } from "./channels";
+import { type BoardChannel, type Cursor, me } from "./channels";
 import { Columns } from "./Columns";
 import { reducers } from "./model";
 import { Avatar, Entry } from "./parts";
@@ -18,7 +18,7 @@ export function Board({ topic, user, onSignOut }: { topic: string; user: string;
 
   const [notices, setNotices] = useState<string[]>([]);
   const notify = (text: string) => setNotices((old) => [...new Set([...old, text])].slice(-3));
-  useChannel<Me>("@me", { keep: 0, on: { notified: notify } });
+  useChannel(me(), { keep: 0, on: { notified: notify } });
 
   // A change shows at once. If the server refuses it, it is taken back.
   const explain = (why: Error) => notify(why.message);

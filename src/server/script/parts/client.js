@@ -111,7 +111,7 @@ export class Client {
     this.#liveness = new Liveness({
       test: () => (this.#phase.connection.isUntestable ? undefined : postman.channels.test()),
       idleMs: () => postman.outbox.idleMs(true),
-      awaitsAnswer: () => postman.questions.isAnyOpen,
+      awaitsAnswer: () => postman.questions.isAnyOpen || postman.writtenStreams.size > 0,
       sendHeartbeat: () => this.#phase.connection.sendHeartbeat?.(),
       onSilent: () =>
         this.#abandon({ why: this.#phase.connection?.postFailure ?? "the node is silent", isTimeout: true }),

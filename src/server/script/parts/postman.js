@@ -63,6 +63,8 @@ export class Postman {
   isOpen = false;
   currentUser = new CurrentUser();
   answering = new Answering();
+  /** @type {Set<object>} The followed streams that are being written, so that a short silence is suspect. */
+  writtenStreams = new Set();
   progress = new TransferProgress();
   inbox = new Inbox(() => this.#handleDelivered());
   /** @type {Set<import("./listener.js").Listener>} The listeners that are getting their last events. */

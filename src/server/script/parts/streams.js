@@ -54,6 +54,7 @@ export class FollowedStream {
     this.#unlisten();
     this.#reading?.channel.unsubscribe();
     this.#reading = null;
+    this.#postman.writtenStreams.delete(this);
     this.view = { ...UNREAD_STREAM, status: "closed" };
   };
 
@@ -79,7 +80,7 @@ export class FollowedStream {
         history: STREAM_PAGE,
         onMessage: (/** @type {any} */ text, /** @type {{ order: string }} */ { order }) => {
           assembly.add(parseOrText(text), order);
-          if (assembly.hasHistory) this.#render(assembly);
+          if (assembly.hasHistory && assembly.isWhole) this.#render(assembly);
         },
         onGap: () => this.#read(),
         onState: (/** @type {any} */ state, /** @type {Error} */ error) => this.#handleState(state, error),
@@ -103,8 +104,9 @@ export class FollowedStream {
   async #readOlder() {
     const reading = this.#reading;
     const { assembly, channel } = reading;
+    if (assembly.hasHistory) return;
     const isCurrent = () => this.#reading === reading && channel.state === "subscribed";
-    let hasOlder = !assembly.hasHistory && !(/** @type {any} */ (channel).bookmark().hasAllHistory);
+    let hasOlder = !(/** @type {any} */ (channel).bookmark().hasAllHistory);
     while (hasOlder && !assembly.isWhole) {
       const page = await channel.history({ limit: STREAM_PAGE }).catch(() => sleep(STREAM_RETRY_MS));
       if (!isCurrent()) return;
@@ -132,6 +134,8 @@ export class FollowedStream {
   /** @param {StreamView} view */
   #show(view) {
     this.view = view;
+    if (view.status === "writing") this.#postman.writtenStreams.add(this);
+    else this.#postman.writtenStreams.delete(this);
     callEach([this.#options.onChange], [view], (error) => this.#postman.fail(error));
   }
 
