@@ -130,10 +130,7 @@ export type Zoo = {
   external: External[];
   me: Me_;
   pages: [PageOfUint8, PageOfString];
-  [key: string]: unknown | Adjacent[] | {
-    Green?: null;
-    Red?: null;
-  } | { [key: number]: Color[] } | External[] | Me_ | [PageOfUint8, PageOfString];
+  [key: string]: unknown;
 };
 
 /** A large integer. Beyond 2^53 it arrives as a `bigint`, which `App::widen_int64` adds here. */

@@ -20,6 +20,7 @@ export type BoardChannel = {
   };
   state: Board;
 };
+export const boardChannel = (path: { id: string | number | bigint }): string & { readonly table?: BoardChannel } => `/board/${path.id}`;
 
 /** The channel `@me`. */
 export type Me = {
@@ -28,6 +29,7 @@ export type Me = {
   };
   questions: {};
 };
+export const me = (): string & { readonly table?: Me } => `@me`;
 
 /** The channel `/tokens`. */
 export type Tokens = {
@@ -36,6 +38,7 @@ export type Tokens = {
   };
   events: {};
 };
+export const tokens = (): string & { readonly table?: Tokens } => `/tokens`;
 
 export type Add = {
   column: Column;
