@@ -39,6 +39,7 @@ mod load;
 mod mailbox;
 mod members;
 mod missed_ends;
+pub(crate) mod own_work;
 #[cfg(feature = "tables")]
 mod peer_streams;
 mod presence;
@@ -226,6 +227,7 @@ pub(crate) struct Hub {
     public_urls: RwLock<PublicUrls>,
     /// The writers of text streams on this node.
     writers: TaskTracker,
+    pub(crate) own_work: own_work::OwnWork,
     /// The pushes whose handlers run on this node.
     running_pushes: TaskTracker,
     /// Counts the running handlers of an `App`, which end by themselves.
@@ -358,6 +360,7 @@ impl Hub {
             warnings: Default::default(),
             public_urls: RwLock::default(),
             writers: TaskTracker::new(),
+            own_work: own_work::OwnWork::default(),
             running_pushes: TaskTracker::new(),
             app_runs: TaskTracker::new(),
             #[cfg(feature = "control")]

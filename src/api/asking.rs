@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::{FutureExt, StreamExt, future::Fuse, stream::FuturesUnordered};
+use futures_util::{FutureExt, Stream, StreamExt, future::Fuse, stream::FuturesUnordered};
 use scopeguard::ScopeGuard;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
@@ -21,7 +21,7 @@ use crate::{
     id::SessionId,
     message::{
         AnswerError, JsonError, Message,
-        question::{Begin, Question, Reply, Round},
+        question::{Begin, Question, Reply, Round, distance},
     },
     proto::Backoff,
 };
@@ -31,6 +31,9 @@ const LOOK_AGAIN: Backoff = Backoff::from_millis(50, 500);
 
 /// How often a node that waits for an answer reads the calendar, and looks whether the device has connected again.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// How long a node waits for the user's other pages, once one has accepted an offer.
+const COMPARE_FOR: Duration = Duration::from_millis(250);
 
 /// How many offers of one question may be open. Further devices wait for their turn.
 const MAX_OFFERS: usize = 64;
@@ -74,6 +77,7 @@ impl User {
         if CurrentCall::is_in_transaction() {
             return Err(AskError::InTransaction);
         }
+        let _step = hub.own_work.begin_question();
         let deadline = Deadline::after(within);
         let data = serde_json::value::to_raw_value(&data);
         let data = data.map_err(|error| JsonError::Write { reason: error.to_string() })?;
@@ -158,7 +162,7 @@ impl User {
         }
     }
 
-    /// Offers a question to the user's devices, and returns the first that accepts it, with its ticket. Returns `None`
+    /// Offers a question to the user's devices, and returns one that accepts it, with its ticket. Returns `None`
     /// if the time is over, or this node is shutting down.
     async fn find_device(&self, name: &str, deadline: Deadline) -> Option<(SessionId, String)> {
         let hub = &self.topic().hub;
@@ -180,7 +184,9 @@ impl User {
                     slept = &mut pause => break slept?,
                 };
                 match reply.map(|reply| reply.parse_json()) {
-                    Ok(Ok(Reply::Ticket(ticket))) => return Some((device, ticket)),
+                    Ok(Ok(Reply::Ticket(ticket))) => {
+                        return Some(nearest((device, ticket), offers, deadline).await);
+                    }
                     // The device may get a function for the question, or room for it.
                     Ok(Ok(Reply::Unknown)) | Err(AnswerError::Refused { .. }) => {
                         _ = offered.remove(&device)
@@ -192,6 +198,28 @@ impl User {
         }
         None
     }
+}
+
+/// Returns the device that is nearest to its person: the `first` that has accepted, or one that does so soon after.
+async fn nearest(
+    first: (SessionId, String),
+    mut offers: impl Stream<Item = (SessionId, Result<Message, AnswerError>)> + Unpin,
+    deadline: Deadline,
+) -> (SessionId, String) {
+    let mut nearest = first;
+    let comparing = async {
+        while distance(&nearest.1) > 0
+            && let Some((device, reply)) = offers.next().await
+        {
+            if let Ok(Ok(Reply::Ticket(ticket))) = reply.map(|reply| reply.parse_json())
+                && distance(&ticket) < distance(&nearest.1)
+            {
+                nearest = (device, ticket);
+            }
+        }
+    };
+    let _ = timeout(COMPARE_FOR.min(deadline.left() / 10), comparing).await; // A tab may be frozen.
+    nearest
 }
 
 /// The end of a question's time by both clocks. The monotonic one may stop while the system sleeps, and the calendar

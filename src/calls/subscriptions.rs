@@ -85,6 +85,11 @@ impl Connection {
         if let Some(topic) = &request.differs {
             self.warn_of_other_data(topic);
         }
+        if let Some(Ok(asker)) = request.asker.as_deref().map(str::parse)
+            && self.hub().read(|core| core.is_lost(asker))
+        {
+            return Err(Refusal::own(code::NOT_FOUND, "the node that has asked is gone").into());
+        }
         self.directory()
             .run_charging_new_topics(self.own.buckets, self.change_channels(request))
             .await

@@ -239,7 +239,10 @@ impl Channel {
         let answer =
             self.shared.ask(permit, envelope, InNewSession::NeverRunsAgain, deadline).await?;
         let answer = answer.unwrap_or_else(|| Message::text("null"));
-        Ok(ignored_answer().map_or_else(|| answer.parse_json(), Ok)?)
+        let of_change = |error| {
+            answer.parse_json::<super::Committed<A>>().map(|change| change.data).map_err(|_| error)
+        };
+        Ok(ignored_answer().map_or_else(|| answer.parse_json().or_else(of_change), Ok)?)
     }
 
     /// Does the same as [`call`](Self::call), and gives up after `within`. The handler does not begin later, unless

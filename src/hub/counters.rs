@@ -92,12 +92,6 @@ impl Hub {
         self.writers.len()
     }
 
-    /// Waits until no stream is being written here.
-    pub(crate) async fn until_no_writers(&self) {
-        self.writers.close(); // A closed tracker still counts, and wakes `wait` when it is empty.
-        self.writers.wait().await;
-    }
-
     /// Counts a run of a push, until the result is dropped.
     pub(crate) fn begin_run(&self) -> TaskTrackerToken {
         self.running_pushes.token()

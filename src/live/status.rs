@@ -26,8 +26,9 @@ const MAX_BODY_BYTES: usize = 16 << 10;
 /// |---|---|
 /// | 401, or a redirect | `unauthorized` |
 /// | 413 | `too_large` |
-/// | 429, 503 | `rate_limited` and `unavailable`, which are temporary |
-/// | any other 4xx | its name, such as `not_found`, `conflict` or `bad_request` |
+/// | 429 | `rate_limited`, which is temporary |
+/// | 408, 503 | `unavailable`, which is temporary |
+/// | any other 4xx | the field `code` of a JSON body, or else the status's name, such as `not_found` or `conflict` |
 /// | any other | `internal`. Only the log shows the body |
 ///
 /// The refusal's message is a body of plain text, or the field `message` or `error` of a JSON body. Its data is the
@@ -103,10 +104,13 @@ fn error_of(response: Response) -> HandlerError {
         StatusCode::SERVICE_UNAVAILABLE => {
             return Refusal::temporary(name).with_code(code::UNAVAILABLE).into();
         }
+        StatusCode::REQUEST_TIMEOUT => Refusal::temporary(message).with_code(code::UNAVAILABLE),
         StatusCode::PAYLOAD_TOO_LARGE => Refusal::new(message).with_code(code::TOO_LARGE),
+        StatusCode::UNAUTHORIZED => Refusal::new(message).with_code(code::UNAUTHORIZED),
         _ if status.is_redirection() => Refusal::new("sign in first").with_code(code::UNAUTHORIZED),
         _ if status.is_client_error() => {
-            Refusal::new(message).with_code(name.to_lowercase().replace(' ', "_"))
+            let of_status = name.to_lowercase().replace(' ', "_").replace('\'', "");
+            Refusal::new(message).with_code(json["code"].as_str().unwrap_or(&of_status))
         }
         _ => return format!("it has answered {status}: {text}").into(),
     };

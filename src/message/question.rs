@@ -95,6 +95,12 @@ pub(crate) struct Begin {
     pub(crate) withdrawn: bool,
 }
 
+/// Returns how far a device is from its person. A page ends its ticket with `@` and that number. For any other it is 0.
+#[cfg(feature = "live")]
+pub(crate) fn distance(ticket: &str) -> u64 {
+    ticket.rsplit_once('@').and_then(|(_, number)| number.parse().ok()).unwrap_or_default()
+}
+
 /// What a device replies.
 #[derive(Debug, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]

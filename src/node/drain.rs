@@ -44,8 +44,8 @@ const MAX_FINISH_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// How long a drain waits for the responses of the last handlers to be written.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a drain at the default pace waits for streams. A supervisor is to allow 60 s in all.
-const STREAMS_TIMEOUT: Duration = Duration::from_secs(50);
+/// How long a drain at the default pace waits for the application's own work. A supervisor is to allow 60 s in all.
+const OWN_WORK_TIMEOUT: Duration = Duration::from_secs(50);
 
 const DRAINING: &str = "this node is draining: connect to another node";
 
@@ -172,16 +172,16 @@ impl Node {
             let _ = timeout(ANSWER_TIMEOUT, connection_limit.open_requests.finished()).await;
         }
         // The last handlers may have started streams.
-        let has_streams = hub.writers() > 0;
-        self.finish_streams(stream_patience(pace).saturating_sub(clock::now() - began)).await;
-        self.shut_down(if has_streams { end.max(clock::now() + MIN_FINISH_TIMEOUT) } else { end })
+        let has_work = !hub.own_work.is_over();
+        self.finish_own_work(work_patience(pace).saturating_sub(clock::now() - began)).await;
+        self.shut_down(if has_work { end.max(clock::now() + MIN_FINISH_TIMEOUT) } else { end })
             .await;
     }
 
-    /// Waits until this node writes no stream, at most for `time_left`.
-    async fn finish_streams(&self, time_left: Duration) {
+    /// Waits for the application's streams, questions and transactions, at most for `time_left`.
+    async fn finish_own_work(&self, time_left: Duration) {
         let hub = &self.inner.hub;
-        let _ = timeout(time_left, hub.until_no_writers()).await;
+        let _ = timeout(time_left, hub.own_work.until_over()).await;
         if let streams @ 1.. = hub.writers() {
             warn!(streams, "drain timed out: streams that are still being written may fail");
         }
@@ -307,9 +307,9 @@ fn waiting_pushes(core: &Core) -> BTreeMap<String, usize> {
     by_topic
 }
 
-/// Returns how long after its start a drain waits for the streams that its node writes.
-fn stream_patience(pace: Pace) -> Duration {
-    if pace == Pace::default() { STREAMS_TIMEOUT } else { drain_time_budget(pace) }
+/// Returns how long after its start a drain waits for the application's own work.
+fn work_patience(pace: Pace) -> Duration {
+    if pace == Pace::default() { OWN_WORK_TIMEOUT } else { drain_time_budget(pace) }
 }
 
 /// Returns how long after its start a drain waits for clients and pushes.

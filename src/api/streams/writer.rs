@@ -130,10 +130,10 @@ impl TextStream {
             published_messages: 0,
             published_bytes: 0,
         };
-        let writer_count_guard = hub.count_writer();
+        let counted = (hub.count_writer(), hub.own_work.begin_stream());
         hub.tasks().spawn(Span::current(), async move {
             end.send_replace(Some(task.run(command_receiver, stream_entries).await));
-            drop(writer_count_guard);
+            drop(counted);
         });
         // Otherwise a reader on another node could take the run before for the latest.
         let receipt = Receipt::new(id, Arc::clone(hub));

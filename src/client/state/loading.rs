@@ -16,8 +16,11 @@ use super::{
 use crate::{
     base::clock,
     client::{
-        channels::is_missing_channel, connector::POSITION, errors::SubscribeError,
-        requests::HttpReader, subscribing::Channel,
+        channels::is_missing_channel,
+        connector::{OwnHeader, POSITION},
+        errors::SubscribeError,
+        requests::HttpReader,
+        subscribing::Channel,
     },
     message::{Refusal, refusal::code},
     proto::{
@@ -39,20 +42,12 @@ const BACKOFF: Backoff = Backoff::from_millis(125, 5_000);
 /// is normal when the client changes nodes.
 pub(super) async fn load<S: DeserializeOwned>(
     channel: &Channel,
-    Request { known, rows }: Request,
+    request: Request,
     within: Duration,
     on_failure: impl Fn(Refusal),
 ) -> Result<(Loaded<S>, Option<MapCopy>), SubscribeError> {
-    let known = known.map_or_else(|| "none".to_owned(), |version| version.to_string());
-    let received = channel
-        .shared
-        .read(|machine| machine.channels.current_position(&channel.name, &machine.inbox.seen));
-    let own = [
-        (POSITION, received),
-        (ROWS_HEADER, Some(rows.header())),
-        (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
-        (STATE_HEADER, Some(known)),
-    ];
+    let is_page = request.rows.is_page();
+    let own = headers(channel, request);
     let left =
         |reader: &HttpReader<'_>| within.saturating_sub(clock::now() - reader.last_progress_at);
     let refused = |reason: &str| SubscribeError::Refused { reason: reason.to_owned() };
@@ -76,7 +71,7 @@ pub(super) async fn load<S: DeserializeOwned>(
                 if let Some(version) =
                     json["version"].as_u64().filter(|_| answer.status.is_success())
                 {
-                    if rows.is_page() && !json["cursor"].is_string() {
+                    if is_page && !json["cursor"].is_string() {
                         return Err(refused("on this node, the state is no list"));
                     }
                     match read_load(version, &json) {
@@ -112,6 +107,19 @@ pub(super) async fn load<S: DeserializeOwned>(
         sleep(with_jitter(wait).min(left(&reader))).await;
     }
     Err(SubscribeError::Ended)
+}
+
+fn headers(channel: &Channel, Request { known, rows }: Request) -> [OwnHeader; 4] {
+    let known = known.map_or_else(|| "none".to_owned(), |version| version.to_string());
+    let received = channel
+        .shared
+        .read(|machine| machine.channels.current_position(&channel.name, &machine.inbox.seen));
+    [
+        (POSITION, received),
+        (ROWS_HEADER, Some(rows.header())),
+        (HEADER, Some(utf8_percent_encode(&channel.name, NON_ALPHANUMERIC).to_string())),
+        (STATE_HEADER, Some(known)),
+    ]
 }
 
 fn read_load<S: DeserializeOwned>(

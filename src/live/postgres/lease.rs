@@ -256,6 +256,10 @@ async fn unless<T>(
     gone: &CancellationToken,
     statement: impl Future<Output = sqlx::Result<T>>,
 ) -> sqlx::Result<T> {
+    if gone.is_cancelled() {
+        let why = "the transaction has paused for over 5 s between two statements, or its connection has died";
+        return Err(io::Error::new(io::ErrorKind::ConnectionAborted, why).into());
+    }
     gone.run_until_cancelled(statement).await.unwrap_or_else(|| Err(silent()))
 }
 

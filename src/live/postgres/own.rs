@@ -14,7 +14,12 @@ use super::{
     transaction::{Topics, Transaction, lock_sql},
     tx::{Loan, Purpose, Tx},
 };
-use crate::{api::session::ClusterHandle, hub::CurrentCall, id::TopicName, live::Result};
+use crate::{
+    api::session::ClusterHandle,
+    hub::{CurrentCall, own_work::WorkStep},
+    id::TopicName,
+    live::Result,
+};
 
 /// A PostgreSQL transaction outside a handler: see [`ClusterHandle::begin`]. It has the methods of [`Tx`], and
 /// `&mut **tx` is its connection. Dropping it rolls back.
@@ -24,6 +29,7 @@ pub struct OwnTx {
     tx: Tx,
     loan: Loan,
     cluster: ClusterHandle,
+    step: WorkStep,
 }
 
 impl ClusterHandle {
@@ -65,6 +71,7 @@ impl ClusterHandle {
             return Err("it takes `Tx`, so it must not begin another transaction".into());
         }
         let (topic, database) = (TopicName::parse(topic)?, self.database()?);
+        let step = self.directory().hub.own_work.begin_transaction();
         let kind = self.directory().hub.gate().channels.of(&topic);
         let has_state = kind.is_some_and(|kind| kind.load.is_some() && !kind.has_map);
         let topics = Topics::from_iter(has_state.then(|| topic.clone()));
@@ -74,7 +81,7 @@ impl ClusterHandle {
         let handler = None;
         let transaction = Transaction::new(lease, Arc::clone(&database.roles), handler, topics);
         let (tx, loan) = Tx::lend(transaction, &topic, Purpose::Call);
-        Ok(OwnTx { tx, loan, cluster: self.clone() })
+        Ok(OwnTx { tx, loan, cluster: self.clone(), step })
     }
 
     fn database(&self) -> Result<&Database> {
@@ -94,7 +101,7 @@ impl OwnTx {
     ///
     /// If the future is dropped, all or nothing commits.
     pub async fn commit(self) -> Result {
-        let Self { tx, loan, cluster } = self;
+        let Self { tx, loan, cluster, step: _step } = self;
         drop(tx);
         let Transaction { mut lease, after_commit, .. } = loan.end()?;
         lease.commit(CHECK_TRANSACTION).await.map_err(explain_mistake)?;

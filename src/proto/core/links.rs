@@ -82,6 +82,12 @@ impl Core {
         }
     }
 
+    /// Returns whether `node` is another node, and not alive.
+    #[cfg(feature = "node")]
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        self.peers.liveness.is_lost(node)
+    }
+
     /// Records that the failure detector reports `node` as alive, and reinstates it if it was retired as dead. If it
     /// was not alive before, sessions that wait for the answers of peers ask again. Ignores this node's own id.
     pub fn handle_live(&mut self, node: NodeId, now: Instant) {

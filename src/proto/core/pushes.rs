@@ -115,8 +115,8 @@ impl Core {
         Push::Accepted
     }
 
-    /// Accepts the calls of a client that has no connection, without acknowledging them. A browser ends the stream of a
-    /// page that it leaves before it sends that page's last post.
+    /// Accepts the calls and answers of a client that has no connection, without acknowledging them. A browser ends the
+    /// stream of a page that it leaves before it sends that page's last post.
     pub(super) fn accept_last_calls(
         &mut self,
         session: SessionId,
@@ -136,10 +136,13 @@ impl Core {
             };
             let is_for_channel =
                 matches!(self.scheduling.topics.queue_of(key, message), PushQueue::Channel(_));
-            if !is_for_channel || inbox.has(key, now) {
+            let is_answer = key.answered().is_some();
+            if !(is_for_channel || is_answer) || inbox.has(key, now) {
                 continue;
             }
-            if !key.is_question() || check_message(message, &Recipients::Everyone).is_err() {
+            if !(key.is_question() || is_answer)
+                || check_message(message, &Recipients::Everyone).is_err()
+            {
                 return; // Later calls must not overtake it.
             }
             self.commit_acceptance(session, key, message, PushFacts::of_key(key), now);

@@ -111,7 +111,8 @@ fn head(entry: &Entry) -> Option<(u64, Kind)> {
     Some((str::from_utf8(run).ok()?.parse().ok()?, known.map_or(Kind::Other, |&(_, kind)| kind)))
 }
 
-#[cfg(all(test, feature = "node"))]
+#[cfg(test)]
+#[cfg(feature = "node")]
 mod tests {
     use super::*;
     use crate::{

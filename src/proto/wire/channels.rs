@@ -62,6 +62,9 @@ pub(crate) struct Request {
     /// A topic in which the client has got two runs' different data for one event, and so a gap.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) differs: Option<String>,
+    /// A node whose question the client has open. The request is refused as `not_found` if that node is lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) asker: Option<String>,
 }
 
 /// A channel that a client wants.

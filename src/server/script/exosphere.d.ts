@@ -828,7 +828,7 @@ export interface StreamView<Part = unknown> {
   /** The parts that are JSON, in their order. */
   readonly data: readonly Part[];
   /**
-   * It is `idle` if the stream was never started, or has expired. A stream that has `failed` goes on if its writer's node
+   * It is `idle` if the stream was never started, or has expired. A stream that has `failed` may go on if its writer's node
    * was only cut off. One that is `refused` or `closed` shows nothing.
    */
   readonly status: "loading" | "idle" | "writing" | "finished" | "stopped" | "failed" | "refused" | "closed";

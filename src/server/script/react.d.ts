@@ -181,7 +181,7 @@ export interface OpenQuestion<Data = any, Answer = unknown> {
 
 /**
  * Takes the server's questions of one name while the component is mounted, and returns the oldest open one, or null. A
- * question that is withdrawn, or whose time is over, goes by itself. Unmounting refuses the open ones. `topic` is "@me".
+ * question that is withdrawn, or whose time is over, goes by itself. Unmounting abandons the open ones. `topic` is "@me".
  */
 export function useQuestion<T = unknown, Name extends QuestionName<T> = QuestionName<T>>(
   topic: Topic<T> | null | undefined,

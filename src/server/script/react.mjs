@@ -335,6 +335,9 @@ export function useStream(topic, name) {
   return { ...(shown?.own === own && !hasEnded(scope) ? shown.view : LOADING_STREAM), stop };
 }
 
+// The pause before the next question shows, so that a click for one never answers another.
+const BETWEEN_QUESTIONS_MS = 500;
+
 /**
  * @param {string | null | undefined} topic
  * @param {string} name
@@ -346,9 +349,15 @@ export function useQuestion(topic, name) {
   const [open, setOpen] = useState([]);
   useEffect(() => {
     if (client === null || topic === null || topic === undefined) return undefined;
-    /** @type {Set<import("./react.js").OpenQuestion<any, any>>} */
-    const questions = new Set();
-    const show = () => setOpen([...questions].map((question) => ({ scope, name, question })));
+    /** @type {Map<import("./react.js").OpenQuestion<any, any>, (why: Error) => void>} Each with its way to fail. */
+    const questions = new Map();
+    /** @type {ReturnType<typeof setTimeout> | undefined} */
+    let pause;
+    const show = () => setOpen(pause ? [] : [...questions.keys()].map((question) => ({ scope, name, question })));
+    const endPause = () => {
+      pause = undefined;
+      show();
+    };
     // A guest has no such channel, and gets no questions.
     const channel = client.subscribe(topic, /** @type {object} */ ({ lasts: true, onState() {}, onGap() {} }));
     channel.answer(name, (data, { id, signal }) => {
@@ -357,16 +366,23 @@ export function useQuestion(topic, name) {
       return new Promise((answer, reject) => {
         question = { id, data, answer, refuse: (reason) => reject(new Error(reason)) };
         signal.addEventListener("abort", () => reject(signal.reason));
-        questions.add(question);
+        questions.set(question, reject);
         show();
       }).finally(() => {
+        if (question === questions.keys().next().value) {
+          clearTimeout(pause);
+          pause = setTimeout(endPause, BETWEEN_QUESTIONS_MS);
+        }
         questions.delete(question);
         show();
       });
     });
     return () => {
       channel.unsubscribe();
-      for (const { refuse } of questions) refuse("the page no longer shows the question");
+      clearTimeout(pause);
+      for (const fail of questions.values())
+        fail(new DOMException("the page no longer shows the question", "AbortError"));
+      questions.clear();
     };
   }, [client, scope, topic, name]);
   const [first] = open;

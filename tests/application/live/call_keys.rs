@@ -79,5 +79,8 @@ fn a_change_with_an_old_version_or_none_succeeds_and_is_taken_back() {
         }
         let empty = state.change::<Option<u32>>("ping", ()).await.unwrap();
         assert_eq!((empty.version, empty.data), (5, None));
+        let room = ana.subscribe("/room").await.unwrap();
+        let of_change = json!({ "version": 6, "data": 9 });
+        assert_eq!(room.call::<u32>("echo", of_change).await.unwrap(), 9);
     });
 }

@@ -19,6 +19,9 @@ impl IntoResponse for AppError {
             409 => {
                 (status, Json(json!({ "message": "It is taken.", "by": "bob" }))).into_response()
             }
+            422 => {
+                (status, Json(json!({ "code": "too_low", "error": "Bid more." }))).into_response()
+            }
             410 => status.into_response(),
             _ => (status, "The cause.").into_response(),
         }
@@ -52,8 +55,11 @@ fn the_status_of_an_own_error_decides_the_refusal() {
             (400, "bad_request", "The cause.", false),
             (401, "unauthorized", "The cause.", false),
             (404, "not_found", "The cause.", false),
+            (408, "unavailable", "The cause.", true),
             (409, "conflict", "It is taken.", false),
             (410, "gone", "Gone", false),
+            (418, "im_a_teapot", "The cause.", false),
+            (422, "too_low", "Bid more.", false),
             (429, "rate_limited", "The cause.", true),
             (500, "internal", "the message could not be handled", true),
             (503, "unavailable", "Service Unavailable", true),
@@ -63,7 +69,7 @@ fn the_status_of_an_own_error_decides_the_refusal() {
             };
             let found = (refusal.code(), refusal.reason(), refusal.is_temporary());
             assert_eq!(found, (Some(code), message, is_temporary), "{status}");
-            let by = refusal.data::<Value>().unwrap().map(|data| data["by"].clone());
+            let by = refusal.data::<Value>().unwrap().and_then(|data| data.get("by").cloned());
             assert_eq!(by, (status == 409).then(|| json!("bob")));
         }
     });

@@ -9,6 +9,7 @@ use std::{
 use exosphere::{
     Close, CloseCode, StreamEnd, StreamEvent, StreamWriter,
     client::{self, LiveStream, StreamText, SubscribeError},
+    live::asking::Question,
     proto::dice::Dice,
     sim::Cluster,
 };
@@ -19,6 +20,7 @@ use crate::support::{TIMEOUT, Tower, encoded, limits, meet, within};
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
+const APPROVE: Question<(), bool> = Question::new("approve");
 const TICKET: &str = "/ticket/7";
 
 type Removed = Arc<Mutex<BTreeSet<String>>>;
@@ -376,4 +378,50 @@ async fn a_default_drain_waits_for_an_answer_of_45_s() {
         (written, reader.next().await),
         (Ok(()), Some(StreamEvent::End(StreamEnd::Finished)))
     );
+}
+
+/// Drains a node while its task does a `step` of 8 s, and asserts that the task can still publish 3 s later.
+async fn drain_during(name: &str, step: impl AsyncFnOnce(&Node, StreamWriter)) {
+    let place = Place::new(name);
+    let start = || Tower::start(place.node().mount(app(&Removed::default())));
+    let [a, b] = [start().await, start().await];
+    meet([&a.node, &b.node]).await;
+    let client = client::Client::builder([format!("ws://{}/live?user=ana", b.http)]);
+    let client = client.connect().await.unwrap();
+    let me = client.subscribe("@me").await.unwrap();
+    me.answer(APPROVE, async |(), _| {
+        sleep(8 * SECOND).await;
+        Ok(true)
+    });
+    let ticket = a.node.topic(TICKET).unwrap();
+    let writer = ticket.stream("draft").unwrap().start().await.unwrap();
+    let task = async {
+        step(&a.node, writer).await;
+        sleep(3 * SECOND).await;
+        ticket.publish("saved").await
+    };
+
+    let (saved, ()) = tokio::join!(biased; task, a.node.drain(exosphere::Pace::default()));
+
+    saved.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "full tier: slow"]
+async fn a_default_drain_lets_a_writer_save_after_its_stream() {
+    drain_during("stream-sequel", async |_, writer| {
+        sleep(8 * SECOND).await;
+        writer.finish().await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: slow"]
+async fn a_default_drain_lets_a_task_act_on_the_answer_to_its_question() {
+    drain_during("question-sequel", async |node, writer| {
+        drop(writer);
+        assert_eq!(node.cluster().user("ana").ask(APPROVE, (), 30 * SECOND).await, Ok(true));
+    })
+    .await;
 }

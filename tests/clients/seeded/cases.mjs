@@ -118,7 +118,7 @@ const CASES = {
   },
 
   async "a device runs a question once, also if it fails or comes again with other data"(_world) {
-    const [answering, runs] = [new Answering(), []];
+    const [answering, runs] = [new Answering({ isLost: async () => false, onAbandoned() {} }), []];
     answering.add("stop", { run: (line) => (runs.push(line), Promise.reject(new Error("jammed"))), isActive: () => true });
     const ask = async (line) => {
       const { ticket } = /** @type {any} */ (await answering.reply('{"exosphere:offer":"stop"}', "offer"));

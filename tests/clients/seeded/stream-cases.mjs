@@ -1,6 +1,8 @@
 // Known cases for text streams, and for the end of questions. `cases.mjs` runs them.
 
 import assert from "node:assert/strict";
+import { mock } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { Answering } from "../../../src/server/script/parts/answering.js";
 
 const ROOM = "/project/a";
@@ -100,7 +102,7 @@ export const STREAM_CASES = {
   },
 
   async "a question is aborted when it is withdrawn, unless a later run still waits, and another page load abandons it"(_world) {
-    const [answering, signals] = [new Answering(), []];
+    const [answering, signals] = [new Answering({ isLost: async () => false, onAbandoned() {} }), []];
     answering.add("approve", { run: (_, { signal }) => new Promise(() => void signals.push(signal)), isActive: () => true });
     const begin = (ticket, more) => answering.reply(JSON.stringify({ "exosphere:begin": { ticket, id: "call.approve.1.sum", withinMs: 60_000, ...more } }), ticket);
     const offer = async () => /** @type {any} */ (await answering.reply('{"exosphere:offer":"approve"}', "offer")).ticket;
@@ -110,5 +112,22 @@ export const STREAM_CASES = {
     const aborted = [];
     for (const ticket of tickets) aborted.push(await begin(ticket, { withinMs: 0, withdrawn: true }), signals[0].aborted);
     assert.deepEqual([aborted, signals.length], [[undefined, false, undefined, true], 1]);
+  },
+
+  async "a question is given up once its node was lost twice in a row"(_world) {
+    using timers = mock.timers;
+    timers.enable({ apis: ["setTimeout"] });
+    const [verdicts, asked, abandoned, signals] = [[true, false, true, true], [], [], []];
+    const answering = new Answering({ isLost: async (node) => verdicts[asked.push(node) - 1], onAbandoned: (id) => abandoned.push(id) });
+    answering.add("approve", { run: (_, { signal }) => new Promise(() => void signals.push(signal)), isActive: () => true });
+    const { ticket } = /** @type {any} */ (await answering.reply('{"exosphere:offer":"approve"}', "n1.1"));
+    answering.reply(JSON.stringify({ "exosphere:begin": { ticket, id: "call.approve.1.sum", withinMs: 60_000 } }), "n1.2");
+    const aborted = [];
+    for (let check = 0; check < 5; check++) {
+      timers.tick(5000);
+      await setImmediate();
+      aborted.push(signals[0].aborted);
+    }
+    assert.deepEqual([aborted, abandoned, asked], [[false, false, false, true, true], ["n1.2"], ["n1", "n1", "n1", "n1"]]);
   },
 };

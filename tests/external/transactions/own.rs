@@ -63,6 +63,20 @@ async fn jobs_on_one_topic_take_turns_also_in_another_role() {
 }
 
 #[tokio::test]
+#[ignore = "full tier: other software"]
+async fn the_error_of_a_job_that_has_paused_names_the_pause() {
+    let site = Site::new().await;
+    let tower = site.start(Channel::new(signed_in).load(load)).await;
+    let tx = add_from_job(&tower, "late").await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(9)).await; // The pause is the fault.
+
+    let error = tx.commit().await.unwrap_err().to_string();
+
+    assert!(error.contains("5 s"), "{error}");
+    assert_eq!(site.items().await, [""; 0]);
+}
+
+#[tokio::test]
 async fn a_node_without_a_database_says_so() {
     let place = Place::new("no-database");
     let node = place.node().start().await.unwrap();

@@ -5,12 +5,22 @@ import { parseOrText } from "./json.js";
 
 // How many tickets and how many answers are remembered. At the limit, the oldest is forgotten.
 const REMEMBERED_QUESTIONS = 4096;
+// How often a page with an open question asks whether the asking node is still there.
+const CHECK_ASKER_MS = 5000;
+// Pages that were used longer ago are equally far from their person.
+const LONGEST_IDLE_MS = 3_600_000;
 
 /**
  * @typedef {{ run: (data: any, info: import("../exosphere.js").QuestionInfo) => unknown, isActive: () => boolean }} AnswerFunction
  * @typedef {{ ticket: string, id: string, withinMs: number, data: any, withdrawn?: boolean }} SecondRound
  * @typedef {{ run: AnswerFunction["run"], at: number, atWallClock: number, isUsed?: boolean }} Ticket An offer that was accepted.
  * @typedef {{ id: string, answer: Promise<unknown>, aborting: AbortController }} BegunQuestion
+ */
+
+/**
+ * @typedef {object} AnsweringHooks
+ * @property {(node: string) => Promise<boolean>} isLost False also if no node could be asked.
+ * @property {(askId: string) => void} onAbandoned Tells the asker that no answer will come.
  */
 
 /** A client's functions for questions, and what it has promised and answered. */
@@ -23,6 +33,18 @@ export class Answering {
   #begun = new Map();
   /** @type {Map<string, { askId: string, begun: BegunQuestion }>} The second rounds for whose answers a node waits, by their tickets. */
   #open = new Map();
+  #usedAt = now();
+  #hooks;
+
+  /** @param {AnsweringHooks} hooks */
+  constructor(hooks) {
+    this.#hooks = hooks;
+  }
+
+  /** Notes that this page has called the server, so that its person is likely to look at it. */
+  handleCall() {
+    this.#usedAt = now();
+  }
 
   /** @type {(name: string, added: AnswerFunction) => () => void} Sets the function of a question. Returns one that removes it. */
   add(name, added) {
@@ -42,18 +64,21 @@ export class Answering {
     return begin === undefined ? undefined : this.#begin(begin, askId);
   }
 
-  /** @returns {string[]} Aborts all open questions, because the page or its session ends. Returns the ids for replies. */
+  /** Aborts all open questions, and tells their askers, because the page or its login ends. */
   abandon() {
-    const open = [...this.#open];
-    for (const [ticket] of open) this.#abort(ticket, "the question can no longer be answered");
-    return open.map(([, { askId }]) => askId);
+    for (const ticket of [...this.#open.keys()]) this.#giveUp(ticket, "the question can no longer be answered");
+  }
+
+  /** Aborts all open questions, because their session has ended. */
+  handleSessionEnd() {
+    for (const ticket of [...this.#open.keys()]) this.#abort(ticket, "the session has ended");
   }
 
   /** @type {(name: string) => unknown} */
   #accept(name) {
     const known = this.#functions.get(name);
     if (!known?.isActive()) return "unknown";
-    const ticket = randomId();
+    const ticket = `${randomId()}@${distanceOfPerson(now() - this.#usedAt)}`;
     rememberLatest(this.#tickets, ticket, { run: known.run, at: now(), atWallClock: Date.now() });
     return { ticket };
   }
@@ -78,19 +103,49 @@ export class Answering {
     const begun = this.#begun.get(place);
     if (begun.id !== id) return "otherData";
     this.#open.set(ticket, { askId, begun });
-    // A node that has died withdraws nothing.
     const timer = setLongTimeout(() => this.#abort(ticket, "the question's time is over"), withinMs);
     timer.unref?.();
+    const stopWatching = this.#watchAsker(ticket, askId);
     try {
       const answer = (await begun.answer) ?? null;
       return this.#open.has(ticket) ? { answer } : undefined;
     } catch (error) {
-      if (this.#open.has(ticket)) throw error;
-      return undefined;
+      if (!this.#open.has(ticket)) return undefined;
+      if (error?.name === "AbortError") return "abandoned";
+      throw error;
     } finally {
+      stopWatching();
       clearTimeout(timer);
       this.#open.delete(ticket);
     }
+  }
+
+  /**
+   * Gives a question up once its node was lost at two checks in a row, because a dead node withdraws nothing. By then, a
+   * second run of a handler has asked again. Returns a function that ends the checks.
+   * @type {(ticket: string, askId: string) => () => void}
+   */
+  #watchAsker(ticket, askId) {
+    /** @type {any} */
+    let timer;
+    const checkLater = (/** @type {boolean} */ wasLost) => {
+      if (!this.#open.has(ticket)) return;
+      timer = setTimeout(async () => {
+        const isLost = await this.#hooks.isLost(askId.split(".")[0]);
+        if (isLost && wasLost) this.#giveUp(ticket, "the node that has asked is gone");
+        checkLater(isLost);
+      }, CHECK_ASKER_MS);
+      timer.unref?.();
+    };
+    checkLater(false);
+    return () => clearTimeout(timer);
+  }
+
+  /** @type {(ticket: string, why: string) => void} */
+  #giveUp(ticket, why) {
+    const askId = this.#open.get(ticket)?.askId;
+    this.#abort(ticket, why);
+    if (askId !== undefined) this.#hooks.onAbandoned(askId);
   }
 
   /** @type {(ticket: string, why: string) => void} Ends a second round. Its function goes on if a later run has asked again. */
@@ -100,6 +155,14 @@ export class Answering {
     if ([...this.#open.values()].every((other) => other.begun !== begun))
       begun?.aborting.abort(new DOMException(why, "AbortError"));
   }
+}
+
+/** @type {(idleMs: number) => number} Ranks a user's pages: first by focus, then by visibility, then by their last call. */
+function distanceOfPerson(idleMs) {
+  const page = globalThis.document;
+  if (page?.hasFocus === undefined) return 0;
+  const group = page.hidden ? 2 : Number(!page.hasFocus());
+  return group * LONGEST_IDLE_MS + Math.min(Math.floor(idleMs) + 1, LONGEST_IDLE_MS);
 }
 
 /** @type {<T>(latest: Map<string, T>, key: string, value: T) => void} */

@@ -175,6 +175,14 @@ export class Channels {
     this.#askNode({ differs: topic }, REQUEST_TIMEOUT_MS).then(done, done);
   }
 
+  /** @type {(node: string) => Promise<boolean>} Asks whether a node with an open question is lost. */
+  isLost(node) {
+    return this.#askNode({ asker: node }, REQUEST_TIMEOUT_MS).then(
+      () => false,
+      (error) => error.code === "not_found",
+    );
+  }
+
   /**
    * Sends an empty request, to test whether the node answers.
    * @returns {Promise<unknown>}
@@ -311,6 +319,7 @@ export class Channels {
     const text = writeCall(name, data, own.key);
     if (listener.phase === "ended") throw listener.why;
     this.#checkWritable(channel, listener);
+    this.#postman.answering.handleCall();
     const options = { subscription, shown: text, isCall: true, withDeadline: deadlineIn(channel.name, text) };
     const answer = await this.#postman.questions.ask(encodeChannelMessage(channel.name, text), own, options);
     return parseOrText(answer) ?? null;

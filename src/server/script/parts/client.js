@@ -235,7 +235,7 @@ export class Client {
   close() {
     if (this.#phase.name === "closed") return;
     const { outbox, isOpen, session } = this.#postman;
-    this.#postman.abandonQuestions();
+    this.#postman.answering.abandon();
     outbox.releaseAdopted();
     // The application may close its client in `pagehide`.
     if (!isOpen) this.#sendBeforeExit(true);
@@ -343,7 +343,7 @@ export class Client {
    * @param {boolean} mayReturn
    */
   #handlePageExit(mayReturn) {
-    this.#postman.abandonQuestions();
+    this.#postman.answering.abandon();
     const { needsBeacon } = this.#sendBeforeExit(this.#persistence.storage === null);
     this.#confirm();
     // A browser may leave the connection of a cached page open. Its user would then count as present.
@@ -796,6 +796,7 @@ export class Client {
   #setState(state, why = this.error ?? undefined) {
     if (this.#state === state) return;
     this.#state = state;
+    if (state === "unauthorized") this.#postman.answering.abandon();
     this.#postman.emit("onState", state, why);
   }
 }

@@ -62,7 +62,10 @@ export class Postman {
   connectionId = 0;
   isOpen = false;
   currentUser = new CurrentUser();
-  answering = new Answering();
+  answering = new Answering({
+    isLost: async (node) => this.isOpen && this.channels.isLost(node),
+    onAbandoned: (id) => void this.#sendAnswer(`answer:${id}`, '"abandoned"').catch(() => {}),
+  });
   /** @type {Set<object>} The followed streams that are being written, so that a short silence is suspect. */
   writtenStreams = new Set();
   progress = new TransferProgress();
@@ -236,11 +239,6 @@ export class Postman {
     return true;
   }
 
-  /** Lets the nodes know that this page will not answer its open questions. */
-  abandonQuestions() {
-    for (const id of this.answering.abandon()) this.#sendAnswer(`answer:${id}`, '"abandoned"').catch(() => {});
-  }
-
   /** Confirms the last message without waiting for a mark, because the page or its WebSocket may be gone before the next one. */
   confirmNow() {
     if (this.#unmarked === undefined || !this.inbox.isIdle) return;
@@ -273,7 +271,7 @@ export class Postman {
 
   /** Forgets the session, because another connection has taken it over, or it has ended. */
   forgetSession() {
-    this.answering.abandon();
+    this.answering.handleSessionEnd();
     this.session = this.position = null;
     this.save();
   }
@@ -480,7 +478,7 @@ export class Postman {
     this.#rejectOtherUsers(isCurrentUser);
     if (isOther) this.emit("onUser", user);
     if (!resumed) {
-      this.answering.abandon();
+      this.answering.handleSessionEnd();
       this.questions.fail(new Error(SESSION_ENDED), ({ isStored }) => isStored);
       this.outbox.reject(({ isAnswered }) => isAnswered, new Error(SESSION_ENDED));
       this.channels.handleNewSession();

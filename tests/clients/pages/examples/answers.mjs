@@ -21,7 +21,7 @@ const HOOKS = `
     return null;
   }
   const root = createRoot(document.querySelector("main"));
-  const options = { transports: ["long-polling"] };
+  const options = { transports: [location.search.slice(1)] };
   window.show = (topic) => root.render(<StrictMode><ExosphereProvider url="/live?user=react" options={options}><Chat topic={topic} /></ExosphereProvider></StrictMode>);
 `;
 
@@ -43,7 +43,7 @@ await run(400_000, async () => {
   const text = (page) => page.locator("#answer").textContent();
   const ask = async (page, question) => {
     await page.fill("#question", question);
-    await page.click("text=Ask");
+    await page.press("#question", "Enter");
   };
   /** Returns after how many ms a page has a state. */
   const reach = async (page, state) => {
@@ -95,12 +95,18 @@ await run(400_000, async () => {
   assert.ok(Math.max(...endedAfterMs) < 30_000, `${endedAfterMs}`);
 
   // The hooks, without a WebSocket.
-  const react = await browser.newPage();
-  react.setDefaultTimeout(TIMEOUT);
-  await react.route("**/hooks", (route) => route.fulfill({ contentType: "text/html", body: "<main></main>" }));
-  await react.goto(`${last.url}/hooks`);
-  await react.addScriptTag({ content: await bundle(HOOKS, { format: "iife" }) });
-  await react.evaluate('show("/chat/hooks")');
+  const hooks = await bundle(HOOKS, { format: "iife" });
+  const openHooks = async (node, transport, topic) => {
+    const page = await browser.newPage();
+    page.setDefaultTimeout(TIMEOUT);
+    await page.route("**/hooks?*", (route) => route.fulfill({ contentType: "text/html", body: "<main></main>" }));
+    await page.goto(`${node.url}/hooks?${transport}`);
+    await page.addScriptTag({ content: hooks });
+    await page.evaluate(`show("${topic}")`);
+    await page.waitForFunction('window.answer?.status === "idle"');
+    return page;
+  };
+  const react = await openHooks(last, "long-polling", "/chat/hooks");
   await react.waitForFunction('window.answer?.status === "idle" && wrong.status === "refused"');
   assert.equal(await react.evaluate("wrong.error.code"), "not_found");
   await react.evaluate('chat.call("ask", "count to 60000")');
@@ -121,6 +127,28 @@ await run(400_000, async () => {
   await react.evaluate('show("/chat/empty")');
   await react.waitForFunction('answer.status === "idle"');
   assert.deepEqual(await react.evaluate('shown.filter(([topic, text]) => topic === "/chat/empty" && text !== "")'), []);
+
+  // Of two tabs, the one that has called gets the question. Its reload ends that, although no next page resumes the session.
+  for (const transport of ["sse", "long-polling"]) {
+    const topic = `/chat/${transport}`;
+    const calling = await openHooks(writer, transport, topic);
+    await react.evaluate(`show("${topic}")`);
+    await calling.evaluate('chat.call("ask", "count to 9")');
+    await calling.waitForFunction("count?.data === 9");
+    await calling.reload();
+    await react.waitForFunction('answer.status === "failed"', undefined, { timeout: 30_000 });
+    await calling.close();
+  }
+
+  // A question goes when the node that has asked it dies. The calling tab is hidden, so the other one has it.
+  const asker = await startNode(program);
+  await eventually("the asking node is ready", async () => (await fetch(`${asker.url}/healthz`)).ok);
+  const caller = await openHooks(asker, "sse", "/chat/orphan");
+  await caller.evaluate('Object.defineProperty(document, "hidden", { value: true }), chat.call("ask", "count to 10")');
+  await react.waitForFunction("count?.data === 10");
+  await caller.close();
+  await asker.kill();
+  await react.waitForFunction("count === null", undefined, { timeout: 45_000 });
 
   // The death of the writer's node. A further node keeps the majority.
   const further = await startNode(program);
