@@ -273,6 +273,7 @@ mod tests {
                 subscribe: vec![wanted],
                 unsubscribe: vec!["/b".into()],
                 differs: Some("/c".into()),
+                asker: None,
                 withdraw: Vec::new(),
             }),
             push(Message::text("two\nlines")),
