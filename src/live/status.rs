@@ -1,10 +1,12 @@
 //! Converts between the errors of functions and of axum routes, so that each can return the other's.
 
+use std::pin::Pin;
+
 use axum::{
     Json,
     response::{IntoResponse, Response},
 };
-use futures_util::{FutureExt, future::Map};
+use futures_util::FutureExt;
 use http::{StatusCode, header};
 use serde_json::Value;
 
@@ -58,14 +60,15 @@ pub struct WithStatus<F>(F);
 #[diagnostic::do_not_recommend]
 impl<A, F, T, E> Function<A> for WithStatus<F>
 where
-    F: Function<A, Output = Result<T, E>>,
+    F: Function<A, Output = Result<T, E>, Future: Send + 'static>,
     E: IntoResponse,
 {
     type Output = Result<T>;
-    type Future = Map<F::Future, fn(Result<T, E>) -> Result<T>>;
+    type Future = Pin<Box<dyn Future<Output = Result<T>> + Send>>;
 
     fn call(&self, arguments: A) -> Self::Future {
-        self.0.call(arguments).map(convert)
+        let running = self.0.call(arguments);
+        Box::pin(async { convert(running.await) })
     }
 }
 
