@@ -380,8 +380,9 @@ export function useQuestion(topic, name) {
     return () => {
       channel.unsubscribe();
       clearTimeout(pause);
-      for (const fail of questions.values())
-        fail(new DOMException("the page no longer shows the question", "AbortError"));
+      const mark = { [Symbol.for("exosphere.abandoned")]: true };
+      const why = Object.assign(new Error("the page no longer shows the question"), mark);
+      for (const fail of questions.values()) fail(why);
       questions.clear();
     };
   }, [client, scope, topic, name]);

@@ -114,6 +114,17 @@ export const STREAM_CASES = {
     assert.deepEqual([aborted, signals.length], [[undefined, false, undefined, true], 1]);
   },
 
+  async "a function that fails with an AbortError of its own refuses, and only the hook's mark abandons"(_world) {
+    const answering = new Answering({ isLost: async () => false, onAbandoned() {} });
+    const replyTo = async (name, error) => {
+      answering.add(name, { run: () => Promise.reject(error), isActive: () => true });
+      const { ticket } = /** @type {any} */ (await answering.reply(`{"exosphere:offer":"${name}"}`, "n1.1"));
+      return answering.reply(JSON.stringify({ "exosphere:begin": { ticket, id: `call.${name}.1.sum`, withinMs: 60_000 } }), "n1.2");
+    };
+    await assert.rejects(replyTo("fetch", new DOMException("cancelled", "AbortError")), /cancelled/);
+    assert.equal(await replyTo("hook", Object.assign(new Error("unmounted"), { [Symbol.for("exosphere.abandoned")]: true })), "abandoned");
+  },
+
   async "a question is given up once its node was lost twice in a row"(_world) {
     using timers = mock.timers;
     timers.enable({ apis: ["setTimeout"] });

@@ -7,6 +7,8 @@ import { parseOrText } from "./json.js";
 const REMEMBERED_QUESTIONS = 4096;
 // How often a page with an open question asks whether the asking node is still there.
 const CHECK_ASKER_MS = 5000;
+// Marks the error with which `useQuestion` gives up a question that it no longer shows.
+const ABANDONED_MARK = Symbol.for("exosphere.abandoned");
 // Pages that were used longer ago are equally far from their person.
 const LONGEST_IDLE_MS = 3_600_000;
 
@@ -111,7 +113,7 @@ export class Answering {
       return this.#open.has(ticket) ? { answer } : undefined;
     } catch (error) {
       if (!this.#open.has(ticket)) return undefined;
-      if (error?.name === "AbortError") return "abandoned";
+      if (begun.aborting.signal.aborted || error?.[ABANDONED_MARK]) return "abandoned";
       throw error;
     } finally {
       stopWatching();
