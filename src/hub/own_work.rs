@@ -45,8 +45,12 @@ impl OwnWork {
         WorkStep { sequel_ends_at: None, _counted: self.steps.token() }
     }
 
+    pub(crate) fn has_open_step(&self) -> bool {
+        !self.steps.is_empty()
+    }
+
     pub(crate) fn is_over(&self) -> bool {
-        self.steps.is_empty() && self.sequel().is_none()
+        !self.has_open_step() && self.sequel().is_none()
     }
 
     pub(crate) async fn until_over(&self) {

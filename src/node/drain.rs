@@ -74,7 +74,8 @@ impl Node {
     /// The drain waits for the [streams](crate::TextStream) that this node writes, within its pace. With
     /// `Pace::Grace`, it waits until five sixths of the grace period have passed. It waits as long, and at least 10 s, for
     /// the pushes that its handlers are running, and for silent peers if none of them has all its messages. At the
-    /// default pace, it waits 50 s for streams, and for each running handler of an `App`, which is cancelled after 25 s.
+    /// default pace, it waits for each running handler of an `App`, which is cancelled after 25 s. It also waits up to
+    /// 50 s for streams, questions and PostgreSQL transactions. A task has 5 s more after its stream or question.
     ///
     /// Under a licence, the node hands its seat on at once. If no other node serves, it waits as long for one that
     /// [waits for a seat](crate::Builder::wait_for_seat), before it moves its clients.
@@ -184,6 +185,8 @@ impl Node {
         let _ = timeout(time_left, hub.own_work.until_over()).await;
         if let streams @ 1.. = hub.writers() {
             warn!(streams, "drain timed out: streams that are still being written may fail");
+        } else if hub.own_work.has_open_step() {
+            warn!("drain timed out: open questions and PostgreSQL transactions may fail");
         }
     }
 
