@@ -78,8 +78,9 @@ impl Node {
             let topics =
                 self.topic_reports(&prefix, after, room.unwrap_or(NonZeroUsize::MIN)).await;
             for topic in topics.items {
-                page.items
-                    .extend(self.latest_run(&topic.name).await.map(|it| self.run_report(&it)));
+                if let Some(run) = self.latest_run(&topic.name).await {
+                    page.items.push(self.run_report(&run));
+                }
                 tokio::task::yield_now().await;
             }
             page.next = topics.next;
