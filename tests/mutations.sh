@@ -402,9 +402,9 @@ script once 'a key is kept for ever' inbox.js \
 script outcome 'a push is not sent on the next connection' outbox.js \
   's/push\.connectionId === connectionId\) continue/push.connectionId !== null) continue/'
 script order 'a push overtakes one that waits for its channel' outbox/window.js \
-  's/\[this\.ofChannel\(topic\), this\.#raw\]/[this.ofChannel(topic)]/'
+  's/isRaw = raw\.has\(push\)/isRaw = false/'
 script apart 'a backlog goes to the node' outbox/window.js \
-  's/load\.calls > 0 &&/false &&/'
+  's/load === undefined \|\|/true ||/'
 script deadline 'a call is not withdrawn' outbox/questions.js \
   's/!isWithdrawable \|\| this/true || this/'
 script state 'a change is applied across a hole' state/copy.js \

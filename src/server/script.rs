@@ -144,6 +144,7 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/storage.js"),
     include_str!("script/parts/inbox/confirmer.js"),
     include_str!("script/parts/listener/queue.js"),
+    include_str!("script/parts/outbox/backlog.js"),
     include_str!("script/parts/outbox/window.js"),
     include_str!("script/parts/outbox/questions.js"),
     include_str!("script/parts/outbox/giving-up.js"),
@@ -153,6 +154,7 @@ const PARTS: &[&str] = &[
     include_str!("script/parts/client/token.js"),
     include_str!("script/parts/common.js"),
     include_str!("script/parts/json.js"),
+    include_str!("script/parts/queue.js"),
     include_str!("script/parts/plug.js"),
     include_str!("script/parts/api.js"),
 ];

@@ -45,6 +45,7 @@ const PARTS = [
   "storage",
   "inbox/confirmer",
   "listener/queue",
+  "outbox/backlog",
   "outbox/window",
   "outbox/questions",
   "outbox/giving-up",
@@ -54,6 +55,7 @@ const PARTS = [
   "client/token",
   "common",
   "json",
+  "queue",
   "plug",
   "api",
 ];

@@ -178,13 +178,13 @@ export class Channel {
   flush(why) {
     const outbox = this.#outbox;
     const { readonly } = this.#lastOutcome;
-    const isIn = (/** @type {any} */ { subscription }, /** @type {string} */ phase) =>
-      subscription?.channel === this && subscription.listener.phase === phase;
-    const isDecided = (/** @type {any} */ push) =>
-      isIn(push, "open") || isIn(push, "ended") || (isIn(push, "gone") && !this.isDue);
-    if (why !== undefined) return outbox.reject(isDecided, why);
+    /** @type {(subscription: import("./outbox.js").PendingSubscription, phase: string) => boolean} */
+    const isIn = ({ channel, listener }, phase) => channel === this && listener.phase === phase;
+    const isDecided = (/** @type {any} */ pending) =>
+      isIn(pending, "open") || isIn(pending, "ended") || (isIn(pending, "gone") && !this.isDue);
+    if (why !== undefined) return outbox.rejectAwaiting(isDecided, why);
     if (readonly !== undefined)
-      outbox.reject((push) => isIn(push, "open"), new Refusal(readonly, { code: "forbidden" }));
+      outbox.rejectAwaiting((pending) => isIn(pending, "open"), new Refusal(readonly, { code: "forbidden" }));
     return outbox.release(isDecided);
   }
 

@@ -6,7 +6,6 @@ import { LONGEST_RETRY_MS, retryPauseMs } from "./channel/stall.js";
 import {
   AdaptiveTimeout,
   binaryOf,
-  bodyOf,
   fromUtf8,
   now,
   pageSize,
@@ -14,14 +13,16 @@ import {
   sleep,
   toUtf8,
   withTimeout,
+  writeMessage,
 } from "./common.js";
 import { ConnectionError, isMissingChannel, readRefusal, Refusal, TimeoutError } from "./errors.js";
 import { addDeadline, writeCall } from "./events.js";
 import { DuplicateFilter } from "./inbox.js";
-import { parseJson, parseOrText, writeJson } from "./json.js";
+import { parseJson, parseOrText } from "./json.js";
 import { runQuery } from "./queries.js";
 import { Listener } from "./listener.js";
-import { INTERNAL, refusal } from "./outbox.js";
+import { refusal } from "./outbox.js";
+import { INTERNAL } from "./outbox/backlog.js";
 
 const MAGIC = [255, ...toUtf8("exosphere\0")];
 // The prefix of the keys of a node's notices.
@@ -442,6 +443,7 @@ export class Channels {
     const postman = this.#postman;
     if (apart) this.#apart.add(channel);
     else if (position !== undefined) this.#apart.delete(channel);
+    postman.outbox.regroup(channel.name);
     if (again) return;
     if (isMissingChannel({ code, message: error })) {
       const currentNode = () => (postman.isOpen ? postman.node : null);
@@ -543,8 +545,7 @@ function channelOf(topic) {
 function encodeChannelMessage(name, message) {
   const bytes = binaryOf(message);
   if (bytes !== null) return encodeEnvelope(`b${name}\n`, bytes);
-  const said = bodyOf(message).message;
-  return encodeEnvelope(`t${name}\n${typeof said === "string" ? said : writeJson(said)}`);
+  return encodeEnvelope(`t${name}\n${typeof message === "string" ? message : writeMessage(message)}`);
 }
 
 /** @type {(head: string, body?: Uint8Array) => Uint8Array} */

@@ -14,6 +14,7 @@ const GROWN_FOR_MS = 600_000;
 // A transfer that lasts longer than this delays what is behind it. The connection counts as busy for a while after its last piece.
 const BACKLOG_MS = 500;
 const BUSY_MS = 5000;
+const BASE64 = toUtf8("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/");
 
 /** A timeout that grows each time that it expires, so that an operation that is only slow succeeds in the end. */
 export class AdaptiveTimeout {
@@ -80,13 +81,26 @@ export class Deferred {
   }
 }
 
-export function bodyOf(message) {
+/** @type {(message: any) => string} Returns the field of a frame that carries a message. */
+export function writeBody(message) {
   const bytes = binaryOf(message);
-  if (bytes !== null) return { binary: toBase64(bytes) };
+  if (bytes !== null) return `"binary":"${toBase64(bytes)}"`;
+  const json = writeMessage(message);
+  // A node takes the value null for a missing field.
+  return `"message":${json === "null" ? '"null"' : json}`;
+}
+
+/** @type {(message: any) => number} Returns how many characters a message adds to its frame. */
+export function bodyLength(message) {
+  const bytes = binaryOf(message);
+  return bytes === null ? writeMessage(message).length : base64Length(bytes);
+}
+
+/** @type {(message: any) => string} Returns the JSON of a message. Throws if it has none. */
+export function writeMessage(message) {
   const json = writeJson(message);
   if (json === undefined) throw new TypeError("a message is text, bytes, or JSON");
-  // A node takes the value null for a missing field.
-  return { message: json === "null" ? json : message };
+  return json;
 }
 
 /** @type {(message: any) => Uint8Array | null} Returns the bytes of a binary message, or null for any other. */
@@ -108,6 +122,8 @@ export function isObject(value) {
 }
 
 export function isTooLong(text) {
+  // A character has at most three bytes.
+  if (3 * text.length <= FRAME_LIMIT_BYTES) return false;
   return text.length > FRAME_LIMIT_BYTES || toUtf8(text).length > FRAME_LIMIT_BYTES;
 }
 
@@ -128,14 +144,30 @@ export function fromUtf8(bytes) {
   return decodeURIComponent(Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, "0")}`).join(""));
 }
 
+/** @type {(bytes: Uint8Array) => string} `btoa` needs the bytes as a string, and making that takes several times as long. */
 function toBase64(bytes) {
-  let text = "";
-  for (let at = 0; at < bytes.length; at += 8192) text += String.fromCharCode(...bytes.subarray(at, at + 8192));
-  return btoa(text);
+  const letters = new Uint8Array(base64Length(bytes));
+  for (let from = 0, to = 0; from < bytes.length; from += 3, to += 4) {
+    const bits = (bytes[from] << 16) | (bytes[from + 1] << 8) | bytes[from + 2];
+    letters[to] = BASE64[bits >> 18];
+    letters[to + 1] = BASE64[(bits >> 12) & 63];
+    letters[to + 2] = BASE64[(bits >> 6) & 63];
+    letters[to + 3] = BASE64[bits & 63];
+  }
+  return fromUtf8(letters.fill("=".charCodeAt(0), Math.ceil((4 * bytes.length) / 3)));
 }
 
+/** @type {(bytes: Uint8Array) => number} */
+function base64Length(bytes) {
+  return 4 * Math.ceil(bytes.length / 3);
+}
+
+/** @type {(text: string) => Uint8Array} */
 function fromBase64(text) {
-  return Uint8Array.from(atob(text), (letter) => letter.charCodeAt(0));
+  const letters = atob(text);
+  const bytes = new Uint8Array(letters.length);
+  for (let at = 0; at < bytes.length; at++) bytes[at] = letters.charCodeAt(at);
+  return bytes;
 }
 
 /** Returns 64 random bits as hex, such as the run id that prefixes push keys. */

@@ -1,7 +1,7 @@
 // Named events and calls. On the wire, both are the text `["name", data]`.
 
 import { fromUtf8, toUtf8 } from "./common.js";
-import { parseJson, parseOrText, writeJson } from "./json.js";
+import { parseOrText, writeJson } from "./json.js";
 
 const MAX_CALL_KEY_BYTES = 128;
 
@@ -125,7 +125,7 @@ export function writeCall(name, data, key) {
 
 /** @type {(call: string, until: number) => string} Adds a deadline to the text of a call. */
 export function addDeadline(call, until) {
-  return writeJson([...parseJson(call), { until }]);
+  return `${call.slice(0, -1)},{"until":${until}}]`;
 }
 
 /**

@@ -1,11 +1,12 @@
 // Outgoing messages, until they are acknowledged.
 
 import { decodeEnvelope } from "./channels.js";
-import { bodyOf, Deferred, isTooLong, MS_PER_CHARACTER, now, randomId, readMessage } from "./common.js";
+import { Deferred, isTooLong, MS_PER_CHARACTER, now, randomId, readMessage, writeBody } from "./common.js";
 import { readRefusal, Refusal } from "./errors.js";
 import { readEvents } from "./events.js";
 import { CurrentUser } from "./current-user.js";
-import { parseJson, writeJson } from "./json.js";
+import { parseJson } from "./json.js";
+import { Backlog, INTERNAL, isNamed } from "./outbox/backlog.js";
 import { UnloadGuard } from "./outbox/unload-guard.js";
 import { SendWindow } from "./outbox/window.js";
 import { byTime } from "./storage/store.js";
@@ -20,9 +21,6 @@ const ACK_INTERVAL_MS = 5000;
 const LONGEST_ACK_INTERVAL_MS = 60_000;
 // Pushes that may take longer than this on a slow network count as an upload.
 const UPLOAD_MS = 500;
-
-/** The placeholder for the message of a push that the client makes for itself. No callback reports such a push. */
-export const INTERNAL = Symbol("silent");
 
 /**
  * @typedef {object} PushOptions
@@ -52,11 +50,9 @@ export const INTERNAL = Symbol("silent");
 
 /** The pushes that are not acknowledged, in the order in which the application has made them. */
 export class Outbox {
-  #all = [];
-  /** The pushes that may be on their way. */
-  #window = [];
-  /** The unanswered calls that only their node has stored. The send window limits their number. */
-  #unreplicated = [];
+  #all = new Backlog((push) => this.#isCall(push));
+  /** @type {Map<string, any>} The unanswered calls that only their node has stored. The send window limits their number. */
+  #unreplicated = new Map();
   #sendWindow = new SendWindow({
     isSent: (push) => push.connectionId === this.#connectionId,
     isCall: (push) => this.#isCall(push),
@@ -98,12 +94,12 @@ export class Outbox {
 
   /** How many pushes of the application wait. */
   get pending() {
-    return this.#all.filter(({ message }) => message !== INTERNAL).length;
+    return this.#all.pending;
   }
 
   /** @returns {Set<import("./current-user.js").Author>} The authors of waiting pushes whom no node has verified. */
   get unverifiedAuthors() {
-    return new Set(this.#all.map(({ author }) => author).filter(({ isUnverified }) => isUnverified));
+    return new Set(this.#all.filter(({ author }) => author.isUnverified).map(({ author }) => author));
   }
 
   /** The author of new pushes. */
@@ -118,7 +114,9 @@ export class Outbox {
    */
   idleMs(countsUploads) {
     // A POST shows no progress, so an upload counts until it is late.
-    const isUploading = this.#window.some(({ transferMs, arrivesAt }) => transferMs > UPLOAD_MS && now() < arrivesAt);
+    const isUploading = this.#sendWindow.pushes.some(
+      ({ transferMs, arrivesAt }) => transferMs > UPLOAD_MS && now() < arrivesAt,
+    );
     return countsUploads && isUploading
       ? 0
       : now() - Math.max(this.#hooks.progress.at, countsUploads ? this.#uploadedAt : -Infinity);
@@ -144,22 +142,22 @@ export class Outbox {
       return refusal(new Refusal("the message is longer than a node accepts", { code: "too_large" }));
     }
     push.time = this.#time = Math.max(this.#time, Date.now());
-    this.#all.push(push);
+    this.#all.add(push);
     // The push can be released now only if the node has already accepted or refused its listener.
     if (subscription !== undefined && !["new", "behind"].includes(subscription.listener.phase))
       subscription.channel.flush();
     else this.transmit();
-    if (push.order === undefined && this.#all.lastIndexOf(push) >= 0) this.#persist(push);
+    if (push.order === undefined && this.#all.has(push)) this.#persist(push);
     // An application that ignores the promise learns of failures by `onAckFailed`.
     return push.outcome.promise;
   }
 
   /**
-   * Releases the matching pushes from their pending subscriptions.
-   * @param {(push: any) => boolean} matches
+   * Releases the pushes of the matching subscriptions.
+   * @param {(subscription: PendingSubscription) => boolean} matches
    */
   release(matches) {
-    for (const push of this.#all) if (push.subscription !== undefined && matches(push)) push.subscription = undefined;
+    for (const push of this.#all.awaiting(matches)) this.#all.release(push);
     this.transmit();
   }
 
@@ -167,18 +165,14 @@ export class Outbox {
   transmit(connectionId = this.#connectionId, session = this.#hooks.session()) {
     this.#connectionId = connectionId;
     const changed = new Set();
-    for (const push of this.#all) {
-      if (push.run !== this.#runs.held || push.name !== undefined) continue;
-      if (push.subscription !== undefined) break;
-      changed.add(this.#assignKey(push, this.#runs.open));
+    for (const push of this.#all.leadingIn(this.#runs.held.id, ({ subscription }) => subscription === undefined)) {
+      this.#all.changeKey(push, () => this.#assignKey(push, this.#runs.open));
+      changed.add(push);
     }
-    this.#window = this.#sendWindow.choose(this.#all);
-    const chosen = new Set(this.#window);
+    this.#sendWindow.choose(this.#all);
     let transferMs = 0;
     let isHeldUp = session === null;
-    for (const push of this.#all) {
-      if (chosen.size === 0) break;
-      if (!chosen.delete(push)) continue;
+    for (const push of this.#sendWindow.pushes) {
       transferMs += push.text.length * MS_PER_CHARACTER;
       push.due ??= now() + this.#interval + transferMs;
       isHeldUp ||= push.author.isUnverified;
@@ -186,7 +180,7 @@ export class Outbox {
       if (push.sentIn === undefined) finishText(push);
       if (push.sentIn !== session) changed.add(Object.assign(push, { was: earlierSessions(push), sentIn: session }));
       if (!this.#trySend(push)) continue;
-      this.#sendWindow.handleSent(push);
+      this.#sendWindow.handleSent(push, this.#all);
       Object.assign(push, {
         connectionId,
         sent: now(),
@@ -210,28 +204,35 @@ export class Outbox {
     this.#sendWindow.isLast = isLast;
     this.transmit(this.#connectionId, session);
     this.#sendWindow.isLast = false;
-    return this.#window.filter(({ sentIn, message }) => sentIn === session && message !== INTERNAL).map(frameOf);
+    return this.#sendWindow.pushes
+      .filter(({ sentIn, message }) => sentIn === session && message !== INTERNAL)
+      .map(frameOf);
   }
 
   /** @param {string[]} [keys] The calls for which no answer is expected any more. Without it, all. */
   freePlaces(keys) {
-    this.#unreplicated = this.#unreplicated.filter(({ key }) => keys !== undefined && !keys.includes(key));
+    for (const key of keys ?? this.#unreplicated.keys()) this.#unreplicated.delete(key);
     if (this.#sendWindow.tryFree(keys)) this.transmit();
+  }
+
+  /** @param {string} topic A channel for which the node has gained or lost a queue. */
+  regroup(topic) {
+    this.#all.regroup(topic);
   }
 
   /** @type {(key: string) => boolean} */
   isInWindow(key) {
-    return this.#window.some((push) => push.key === key);
+    return this.#sendWindow.pushes.some((push) => push.key === key);
   }
 
   /** @type {(key: string) => boolean} Returns true for a push that no page has ever sent. */
   isUnsent(key) {
-    return this.#all.some((push) => push.key === key && push.sentIn === undefined);
+    return this.#all.withKey(key).some(({ sentIn }) => sentIn === undefined);
   }
 
   /** @type {(key: string) => boolean} Returns true for a question or an answer that need not be sent any more. */
   isSettled(key) {
-    return isNamed(key) && !this.#all.some((push) => push.key === key);
+    return isNamed(key) && this.#all.withKey(key).length === 0;
   }
 
   /** @type {(push: any) => any} Returns a push's message for a callback, but only if it is known to be the current user's. */
@@ -239,10 +240,10 @@ export class Outbox {
     return author === this.author || message === INTERNAL ? message : undefined;
   }
 
-  /** Removes the pushes whose keys match, without settling their promises. */
-  forget(matches) {
-    this.#unreplicated = this.#unreplicated.filter(({ key }) => !matches(key));
-    this.#remove(({ key }) => matches(key));
+  /** @param {string} key Removes a push, without settling its promise. */
+  forget(key) {
+    this.#unreplicated.delete(key);
+    this.#remove(this.#all.withKey(key));
   }
 
   /**
@@ -251,23 +252,34 @@ export class Outbox {
    * @param {string} key
    */
   keepAnswered(key) {
-    const push = this.#all.find((other) => other.key === key);
+    const [push] = this.#all.withKey(key);
     if (push === undefined) return;
     if (push.order !== undefined) this.#store?.remove([push.order]);
     push.text = push.textOf?.(key) ?? push.text;
-    Object.assign(push, { isAnswered: true, message: INTERNAL, isPersistent: false, order: undefined });
+    this.#all.silence(push);
+    Object.assign(push, { isAnswered: true, isPersistent: false, order: undefined });
     this.#guardUnload(push);
   }
 
-  /** @type {(matches: (push: any) => boolean, error: Error) => void} */
-  reject(matches, error) {
-    for (const push of this.#remove(matches)) this.#fail(push, error);
-    this.transmit();
+  /** @param {Error} error Rejects the questions that are answered, but not acknowledged. */
+  rejectAnswered(error) {
+    this.#reject(
+      this.#all.filter(({ isAnswered }) => isAnswered),
+      error,
+    );
+  }
+
+  /** @type {(matches: (subscription: PendingSubscription) => boolean, error: Error) => void} */
+  rejectAwaiting(matches, error) {
+    this.#reject(this.#all.awaiting(matches), error);
   }
 
   /** @type {(topic: string, error: Error) => void} Rejects the pushes that wait for the subscription to a channel. */
   rejectWaiting(topic, error) {
-    this.reject((push) => push.topic === topic && this.#awaitsChannel(push), error);
+    this.#reject(
+      [...(this.#all.channels.get(topic) ?? [])].filter((push) => this.#awaitsChannel(push)),
+      error,
+    );
   }
 
   /**
@@ -276,7 +288,7 @@ export class Outbox {
    * @param {Error} error
    */
   rejectOtherUsers(isCurrentUser, error) {
-    const foreign = this.#remove(({ author }) => !isCurrentUser(author));
+    const foreign = this.#remove(this.#all.filter(({ author }) => !isCurrentUser(author)));
     for (const push of this.#all) if (!push.author.isUnverified) push.author = this.author;
     this.updateStore();
     for (const push of foreign) this.#fail(push, error);
@@ -289,11 +301,9 @@ export class Outbox {
 
   /** Handles an acknowledgement. For a numbered push, it also covers all earlier ones of the same page load. */
   acknowledge({ ack, level, nodes }) {
-    const { runId, number } = splitKey(ack);
-    const isCovered = ({ key }) => key.startsWith(`${runId}.`) && splitKey(key).number <= number;
-    for (const push of this.#remove(isNamed(ack) ? ({ key }) => key === ack : isCovered)) {
+    for (const push of this.#remove(this.#all.coveredBy(ack))) {
       if (push.transferMs > UPLOAD_MS) this.#uploadedAt = now();
-      if (level !== "replicated" && this.#isCall(push) && !push.isAnswered) this.#unreplicated.push(push);
+      if (level !== "replicated" && this.#isCall(push) && !push.isAnswered) this.#unreplicated.set(push.key, push);
       const acknowledged = { key: push.key, level, nodes };
       push.outcome.resolve(acknowledged);
       this.#hooks.emit("onAckSuccess", { ...acknowledged, message: push.message });
@@ -303,11 +313,12 @@ export class Outbox {
   /** Queues the calls again that only a lost node had. Callbacks and later pages do not see them any more. */
   handleLostNode() {
     const again = { message: INTERNAL, author: this.author, isPersistent: false, order: undefined, due: null };
-    this.#all.unshift(...this.#unreplicated.splice(0).map((call) => Object.assign(call, again)));
+    this.#replace([...Array.from(this.#unreplicated.values(), (call) => Object.assign(call, again)), ...this.#all]);
+    this.#unreplicated.clear();
   }
 
   refuse(frame) {
-    for (const push of this.#remove(({ key }) => key === frame.refused))
+    for (const push of this.#remove(this.#all.withKey(frame.refused)))
       this.#fail(push, readRefusal(frame.error, frame));
   }
 
@@ -327,7 +338,7 @@ export class Outbox {
    */
   endStaging(staging, why) {
     if (this.#store !== staging) return;
-    const adopted = this.#remove(({ order }) => order !== undefined && !staging.has(order));
+    const adopted = this.#remove(this.#all.filter(({ order }) => order !== undefined && !staging.has(order)));
     this.#store = null;
     for (const push of this.#all) {
       staging.remove([push.order]);
@@ -349,7 +360,7 @@ export class Outbox {
   /** Leaves the pushes of other pages in the store, for the next page. */
   releaseAdopted() {
     for (const push of this.#all) if (push.isAdopted) this.#unloadGuard?.delete(push);
-    this.#all = this.#all.filter(({ isAdopted }) => !isAdopted);
+    this.#replace(this.#all.filter(({ isAdopted }) => !isAdopted));
   }
 
   /**
@@ -361,7 +372,10 @@ export class Outbox {
    */
   restore(saved, store, why) {
     const found = new Map(saved.map((push) => [push.key, push]));
-    const gone = why === undefined ? [] : this.#remove(({ key, order }) => order !== undefined && !found.has(key));
+    const gone =
+      why === undefined
+        ? []
+        : this.#remove(this.#all.filter(({ key, order }) => order !== undefined && !found.has(key)));
     this.#store = store;
     for (const push of this.#all) {
       const { order, sentIn = push.sentIn, was = push.was } = found.get(push.key) ?? {};
@@ -374,7 +388,7 @@ export class Outbox {
 
   /** @type {(saved: import("./storage/store.js").SavedPush[]) => any[]} Queues pushes of other pages. Returns those that are new. */
   adopt(saved) {
-    const known = new Map(this.#all.map((push) => [push.key, push]));
+    const known = new Map(Array.from(this.#all, (push) => [push.key, push]));
     const adopted = [];
     for (const { key, text, order, user, topic, change, time, sentIn, was } of saved) {
       // A page that was closed while it moved a push has left two copies.
@@ -400,13 +414,13 @@ export class Outbox {
       adopted.push(push);
       this.#time = Math.max(this.#time, time);
     }
-    this.#all = [...adopted, ...this.#all].sort(byTime);
+    this.#replace([...adopted, ...this.#all].sort(byTime));
     return adopted;
   }
 
   close(why) {
     this.#closed = why;
-    const all = this.#remove(() => true);
+    const all = this.#remove([...this.#all]);
     this.#store = null;
     for (const push of all) this.#fail(push, why);
   }
@@ -422,9 +436,8 @@ export class Outbox {
 
   /** @type {(topic: string | undefined) => boolean} */
   #hasRoom(topic) {
-    const all = this.#all;
-    if (all.length < PUSHES_LIMIT) return true;
-    return all.length < 2 * PUSHES_LIMIT && all.filter((push) => push.topic === topic).length < FEW_PUSHES;
+    const { size, channels } = this.#all;
+    return size < PUSHES_LIMIT || (size < 2 * PUSHES_LIMIT && (channels.get(topic)?.size ?? 0) < FEW_PUSHES);
   }
 
   /** @type {(push: any) => boolean} In a new session, a push waits until the node has accepted its channel again. */
@@ -437,12 +450,10 @@ export class Outbox {
     return this.#hooks.trySend(frameOf(push), push.key);
   }
 
-  /** @type {(push: any, run: { id: string, number: number }) => any} Gives a push its key, and returns the push. */
+  /** @type {(push: any, run: { id: string, number: number }) => void} */
   #assignKey(push, run) {
-    push.run = run;
     push.key = push.name ?? `${run.id}.${++run.number}`;
     push.text = push.textOf(push.key);
-    return push;
   }
 
   /** Stores a push, a call or a change for the next page, but no other question, and no answer. */
@@ -465,15 +476,27 @@ export class Outbox {
     else this.#unloadGuard?.delete(push);
   }
 
-  /** Removes the matching pushes from the queue and the store, and returns them. */
-  #remove(matches) {
-    const taken = new Set(this.#all.filter(matches));
-    if (taken.size === 0) return [];
-    this.#all = this.#all.filter((push) => !taken.has(push));
-    for (const push of taken) this.#unloadGuard?.delete(push);
-    this.#store?.remove([...taken].map(({ order }) => order).filter((order) => order !== undefined));
+  /** @param {any[]} pushes */
+  #replace(pushes) {
+    this.#all = new Backlog((push) => this.#isCall(push), pushes);
+  }
+
+  /** @type {(pushes: any[]) => any[]} Removes pushes from the backlog and the store, and returns them. */
+  #remove(pushes) {
+    if (pushes.length === 0) return pushes;
+    for (const push of pushes) {
+      this.#all.delete(push);
+      this.#unloadGuard?.delete(push);
+    }
+    this.#store?.remove(pushes.map(({ order }) => order).filter((order) => order !== undefined));
     this.transmit();
-    return [...taken];
+    return pushes;
+  }
+
+  /** @type {(pushes: any[], error: Error) => void} */
+  #reject(pushes, error) {
+    for (const push of this.#remove(pushes)) this.#fail(push, error);
+    this.transmit();
   }
 
   #fail(push, error) {
@@ -489,14 +512,14 @@ export class Outbox {
 
   #setTimer() {
     clearTimeout(this.#timer);
-    const due = Math.min(...this.#window.map((push) => push.due));
+    const due = Math.min(...this.#sendWindow.pushes.map((push) => push.due));
     if (due !== Infinity) this.#timer = setTimeout(() => this.#resendOverdue(), Math.max(0, due - now()));
   }
 
   /** Sends the pushes again that were not acknowledged in time. */
   #resendOverdue() {
     const { at } = this.#hooks.progress;
-    const waiting = this.#window.filter(({ due }) => due !== null);
+    const waiting = this.#sendWindow.pushes.filter(({ due }) => due !== null);
     for (const push of waiting) {
       // The acknowledgement is stuck behind a transfer, so only the time since its last progress counts.
       if (push.due < at + this.#interval) Object.assign(push, { due: at + this.#interval, sent: at + 1 });
@@ -523,8 +546,8 @@ function newPush(key, message, text, author) {
 
 /** @type {(message: any) => (key: string) => string} Returns a function that writes the frame with a key. */
 function frameWriter(message) {
-  const body = writeJson(bodyOf(message)).slice(1);
-  return (key) => `{"id":${JSON.stringify(key)},${body}`;
+  const body = writeBody(message);
+  return (key) => `{"id":${JSON.stringify(key)},${body}}`;
 }
 
 /** @param {any} push Gives a push its final message, if it has one that fits. */
@@ -545,16 +568,6 @@ function frameOf({ text, was }) {
 /** @type {(push: any) => string[] | undefined} Returns the sessions that may have a push. The first ones are the likeliest. */
 function earlierSessions({ was = [], sentIn }) {
   return sentIn === undefined ? undefined : [...was.slice(0, EARLIER_LIMIT - 1), sentIn];
-}
-
-function splitKey(key) {
-  const dot = key.lastIndexOf(".");
-  return { runId: key.slice(0, dot), number: Number(key.slice(dot + 1)) };
-}
-
-/** Returns whether a key belongs to a question or an answer, rather than to a numbered push. */
-export function isNamed(key) {
-  return key.includes(":");
 }
 
 /** Returns a rejected promise that causes no warning if nobody handles it. */

@@ -2,13 +2,14 @@
 
 import { Answering } from "./answering.js";
 import { Channels, NOTICE_PREFIX } from "./channels.js";
-import { bodyOf, isTooLong, randomId, readMessage, sleep, TransferProgress } from "./common.js";
+import { isTooLong, randomId, readMessage, sleep, TransferProgress, writeBody } from "./common.js";
 import { ConnectionError, Refusal, TimeoutError } from "./errors.js";
 import { allOf, callEach, logError, RemovableWait } from "./events.js";
 import { firstAnswer } from "./http.js";
 import { Confirmer } from "./inbox/confirmer.js";
 import { DuplicateFilter, Inbox } from "./inbox.js";
-import { INTERNAL, isNamed, Outbox } from "./outbox.js";
+import { Outbox } from "./outbox.js";
+import { INTERNAL, isNamed } from "./outbox/backlog.js";
 import { Questions } from "./outbox/questions.js";
 import { CurrentUser } from "./current-user.js";
 import { parseJson, writeJson } from "./json.js";
@@ -137,8 +138,7 @@ export class Postman {
    */
   pushFleeting(message, kind) {
     // A node demands a key, as for a push.
-    const id = `fleeting ${randomId()}`;
-    const text = writeJson({ id, fleeting: true, ...bodyOf(this.encode(message)) });
+    const text = `{"id":"fleeting ${randomId()}","fleeting":true,${writeBody(this.encode(message))}}`;
     if (isTooLong(text)) throw new RangeError("the message is longer than a node accepts");
     return this.isOpen && this.client.trySend(text, null, kind);
   }
@@ -426,8 +426,8 @@ export class Postman {
     }
     if (!this.isOpen) return;
     const { key } = this.currentUser;
-    const unnamed = pushes.filter(({ user }) => key !== undefined && user !== key).map(({ author }) => author);
-    this.#rejectOtherUsers((author) => !unnamed.includes(author));
+    const unnamed = new Set(pushes.filter(({ user }) => key !== undefined && user !== key).map(({ author }) => author));
+    this.#rejectOtherUsers((author) => !unnamed.has(author));
     this.outbox.transmit();
     this.#emitOpen();
   }
@@ -480,7 +480,7 @@ export class Postman {
     if (!resumed) {
       this.answering.handleSessionEnd();
       this.questions.fail(new Error(SESSION_ENDED), ({ isStored }) => isStored);
-      this.outbox.reject(({ isAnswered }) => isAnswered, new Error(SESSION_ENDED));
+      this.outbox.rejectAnswered(new Error(SESSION_ENDED));
       this.channels.handleNewSession();
     }
     if (hasChanged) this.channels.resubscribeEnded();

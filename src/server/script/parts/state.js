@@ -102,7 +102,7 @@ export class FollowedStates {
   /** @type {(topic: string) => View | undefined} Returns the view with which a follower begins, unless it has pending changes. */
   keptView(topic) {
     const saved = this.#kept.peek(topic);
-    if (saved === undefined || [...this.#postman.questions.changesOf(topic)].length > 0) return undefined;
+    if (saved === undefined || this.#postman.questions.changesOf(topic) !== undefined) return undefined;
     const { version, confirmed, window } = saved;
     return {
       ...UNLOADED,
@@ -411,8 +411,8 @@ class FollowedState {
 
   /** Shows the page's unanswered changes, also those of an earlier page load or of a state that was closed. */
   #adoptChanges() {
-    for (const question of this.#postman.questions.changesOf(this.topic)) {
-      if (this.#adopted.has(question)) continue;
+    const changes = this.#postman.questions.changesOf(this.topic);
+    for (const question of changes?.trailing((question) => !this.#adopted.has(question)) ?? []) {
       this.#adopted.add(question);
       const settle = this.#copy.addOwnChange(parseJson(question.change.text));
       const answered = async (/** @type {any} */ answer) => {

@@ -30,26 +30,28 @@ export class NodeClock {
 
 /** The signals of open questions. Each has one listener, because Node.js warns about more than ten. */
 export class WatchedSignals {
-  /** @type {Map<AbortSignal, { count: number, unlisten: () => void }>} */
+  /** @type {Map<AbortSignal, { keys: Set<string>, unlisten: () => void }>} */
   #all = new Map();
   #onAbort;
 
-  /** @param {(signal: AbortSignal) => void} onAbort */
+  /** @param {(keys: string[], reason: any) => void} onAbort */
   constructor(onAbort) {
     this.#onAbort = onAbort;
   }
 
-  /** @param {AbortSignal} signal */
-  add(signal) {
-    const watched = this.#all.get(signal);
-    if (watched !== undefined) watched.count += 1;
-    else this.#all.set(signal, { count: 1, unlisten: listen(signal, { abort: () => this.#onAbort(signal) }) });
+  /** @type {(signal: AbortSignal, key: string) => void} */
+  add(signal, key) {
+    const keys = this.#all.get(signal)?.keys ?? new Set();
+    const abort = () => this.#onAbort([...keys], abortReason(signal));
+    if (keys.size === 0) this.#all.set(signal, { keys, unlisten: listen(signal, { abort }) });
+    keys.add(key);
   }
 
-  /** @param {AbortSignal} signal */
-  remove(signal) {
+  /** @type {(signal: AbortSignal, key: string) => void} */
+  remove(signal, key) {
     const watched = this.#all.get(signal);
-    if (--watched.count > 0) return;
+    watched.keys.delete(key);
+    if (watched.keys.size > 0) return;
     watched.unlisten();
     this.#all.delete(signal);
   }

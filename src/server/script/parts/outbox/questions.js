@@ -1,9 +1,9 @@
 // Questions, calls and changes, until they are answered or given up.
 
-import { bodyOf, Deferred, MS_PER_CHARACTER, now, randomId, readMessage, setLongTimeout } from "../common.js";
+import { bodyLength, Deferred, MS_PER_CHARACTER, now, randomId, readMessage, setLongTimeout } from "../common.js";
 import { readRefusal, TimeoutError } from "../errors.js";
-import { writeJson } from "../json.js";
-import { INTERNAL } from "../outbox.js";
+import { Queue, Queues } from "../queue.js";
+import { INTERNAL } from "./backlog.js";
 import { abortReason, NodeClock, WatchedSignals, Withdrawals } from "./giving-up.js";
 
 const ANSWER_LIMIT_MS = 30_000;
@@ -26,10 +26,11 @@ export class Questions {
   #nodeClock = new NodeClock();
   #runId = randomId();
   #number = 0;
-  /** How many questions the nodes have stored. */
-  #stored = 0;
   #open = new Map();
-  #signals = new WatchedSignals((signal) => this.#abort(signal));
+  /** @type {Queues<string, any>} The open changes, by the topics of their states. */
+  #changes = new Queues();
+  #queues;
+  #signals = new WatchedSignals((keys, reason) => this.#abort(keys, reason));
   #withdrawals;
   #outbox;
   #hooks;
@@ -41,6 +42,7 @@ export class Questions {
   constructor(outbox, hooks) {
     this.#outbox = outbox;
     this.#hooks = hooks;
+    this.#queues = new AnswerQueues(hooks.isApart);
     this.#withdrawals = new Withdrawals(hooks.withdraw, (keys) => this.#handleWithdrawn(keys));
   }
 
@@ -60,7 +62,7 @@ export class Questions {
     this.#number += 1;
     let ms = timeout;
     try {
-      ms ??= ANSWER_LIMIT_MS + 1000 * Math.floor((writeJson(bodyOf(message)).length * MS_PER_CHARACTER) / 1000);
+      ms ??= ANSWER_LIMIT_MS + 1000 * Math.floor((bodyLength(message) * MS_PER_CHARACTER) / 1000);
     } catch (error) {
       return Promise.reject(error);
     }
@@ -92,9 +94,9 @@ export class Questions {
     return this.#await(key, question, () => push.outcome.promise).finally(() => (push.author = question.author));
   }
 
-  /** @type {(topic: string) => { change: QuestionOptions["change"], answer: Deferred }[]} */
+  /** @type {(topic: string) => import("../queue.js").Queue<{ change: QuestionOptions["change"], answer: Deferred }> | undefined} */
   changesOf(topic) {
-    return [...this.#open.values()].filter(({ change }) => change?.topic === topic);
+    return this.#changes.get(topic);
   }
 
   /**
@@ -125,12 +127,12 @@ export class Questions {
       this.#nodeClock.correct(data?.time);
       if (question !== undefined) this.#reject(key, noAnswer(question));
     } else if (question !== undefined) {
-      if (question.shown !== INTERNAL) this.#advanceBehind(question);
+      if (question.shown !== INTERNAL) this.#queues.advanceBehind(question);
       if (error === undefined) this.#resolve(key, readMessage(frame));
       else this.#reject(key, readRefusal(error, frame));
     } else if (!key.startsWith(`ask:${this.#runId}.`)) {
       // An earlier page has left this call at the node, in any of the queues.
-      for (const other of this.#open.values()) other.advancedAt = now();
+      this.#queues.advanceAll();
     }
     this.#outbox.freePlaces([key]);
   }
@@ -150,7 +152,7 @@ export class Questions {
       const wasRunning = this.#isRunning(key, question);
       const end = () => {
         const countsUploads = !question.waitsOffline && !question.isStored && this.#hooks.isConnected();
-        const idleMs = Math.min(now() - question.advancedAt, this.#outbox.idleMs(countsUploads));
+        const idleMs = Math.min(now() - this.#queues.advancedAt(question), this.#outbox.idleMs(countsUploads));
         const left = question.isDeadline ? 0 : question.ms - idleMs;
         if (!wasRunning || !this.#isRunning(key, question)) wait();
         else if (left > 0) wait(Math.ceil(left));
@@ -159,14 +161,20 @@ export class Questions {
       clearTimeout(question.timer);
       question.timer = setLongTimeout(end, ms);
     };
-    Object.assign(question, { answer: new Deferred(), advancedAt: -Infinity, storedAs: Infinity });
+    // A page that was closed while it moved a call has left two copies.
+    if (this.#open.has(key)) this.#take(key);
+    question.answer = new Deferred();
     this.#open.set(key, question);
-    if (question.signal) this.#signals.add(question.signal);
+    this.#queues.add(question);
+    if (question.change !== undefined) this.#changes.add(question.change.topic, question);
+    if (question.signal) this.#signals.add(question.signal, key);
     wait();
     store().then(
       () => {
-        Object.assign(question, { isStored: true, storedAs: ++this.#stored });
-        if (!question.isDeadline && this.#open.has(key)) wait();
+        if (!this.#open.has(key)) return;
+        question.isStored = true;
+        this.#queues.handleStored(question);
+        if (!question.isDeadline) wait();
       },
       (error) => this.#drop(key, error),
     );
@@ -182,37 +190,22 @@ export class Questions {
     if (!waitsOffline) return true;
     if (!this.#hooks.isConnected()) return false;
     if (isStored || !isWithdrawable) return isStored === true;
-    for (const first of this.#open.values()) {
-      if (first.topic === topic) return first.isStored === true && !this.#outbox.isInWindow(key);
-    }
-    return false;
-  }
-
-  /** @param {any} answered Restarts the time of the questions that have waited for this one at the node. */
-  #advanceBehind(answered) {
-    const { isApart } = this.#hooks;
-    const at = now();
-    const isShared = !isApart(answered.topic);
-    for (const other of this.#open.values()) {
-      const isSameQueue = other.topic === answered.topic || (isShared && !isApart(other.topic));
-      if (isSameQueue && other.storedAs >= answered.storedAs) other.advancedAt = at;
-    }
+    return this.#queues.firstOf(topic).isStored === true && !this.#outbox.isInWindow(key);
   }
 
   /** @type {(key: string, question: any) => void} A default timeout rejects only once the call cannot begin. */
   #timeOut(key, question) {
     if (!this.#tryWithdraw(key, question)) this.#drop(key, noAnswer(question));
     else if (question.isDeadline) this.#reject(key, noAnswer(question));
-    else this.#outbox.forget((other) => other === key);
+    else this.#outbox.forget(key);
   }
 
-  /** @param {AbortSignal} signal */
-  #abort(signal) {
+  /** @type {(keys: string[], reason: any) => void} */
+  #abort(keys, reason) {
     // The last one first, so that no aborted call takes the place of an earlier one.
-    for (const [key, question] of [...this.#open].reverse()) {
-      if (question.signal !== signal) continue;
-      if (this.#tryWithdraw(key, question)) this.#reject(key, abortReason(signal));
-      else this.#drop(key, abortReason(signal));
+    for (const [key, question] of keys.map((key) => [key, this.#open.get(key)]).reverse()) {
+      if (this.#tryWithdraw(key, question)) this.#reject(key, reason);
+      else this.#drop(key, reason);
     }
   }
 
@@ -232,7 +225,7 @@ export class Questions {
   /** @type {(key: string, answer: any) => void} */
   #resolve(key, answer) {
     const question = this.#take(key);
-    if (question.shown === INTERNAL) this.#outbox.forget((other) => other === key);
+    if (question.shown === INTERNAL) this.#outbox.forget(key);
     else this.#outbox.keepAnswered(key);
     question.answer.resolve(answer);
   }
@@ -247,7 +240,7 @@ export class Questions {
   #reject(key, error) {
     if (!this.#open.has(key)) return;
     this.#take(key).answer.reject(error);
-    this.#outbox.forget((other) => other === key);
+    this.#outbox.forget(key);
   }
 
   /** @type {(key: string) => any} */
@@ -255,8 +248,75 @@ export class Questions {
     const question = this.#open.get(key);
     this.#open.delete(key);
     clearTimeout(question.timer);
-    if (question.signal) this.#signals.remove(question.signal);
+    this.#queues.delete(question);
+    this.#changes.remove(question.change?.topic, question);
+    if (question.signal) this.#signals.remove(question.signal, key);
     return question;
+  }
+}
+
+/**
+ * Knows when each open question has last moved up: when the node has answered an earlier one of its queue. Channels
+ * without a queue of their own share one.
+ */
+class AnswerQueues {
+  /** @type {Queues<string | undefined, any>} */
+  #byTopic = new Queues();
+  /** @type {Queue<any>} The questions that the node has stored, in that order. The node limits their number. */
+  #stored = new Queue();
+  /** @type {WeakMap<object, number>} The times of stored questions, and one for all others of a channel. */
+  #advancedAt = new WeakMap();
+  #sharedAt = -Infinity;
+  #allAt = -Infinity;
+  #isApart;
+
+  /** @param {QuestionHooks["isApart"]} isApart */
+  constructor(isApart) {
+    this.#isApart = isApart;
+  }
+
+  /** @param {any} question */
+  add(question) {
+    this.#byTopic.add(question.topic, question);
+  }
+
+  /** @param {any} question */
+  handleStored(question) {
+    this.#stored.add(question);
+  }
+
+  /** @param {any} question */
+  delete(question) {
+    this.#byTopic.remove(question.topic, question);
+    this.#stored.delete(question);
+  }
+
+  /** @param {any} answered */
+  advanceBehind(answered) {
+    const at = now();
+    const isShared = !this.#isApart(answered.topic);
+    if (isShared) this.#sharedAt = at;
+    this.#advancedAt.set(this.#byTopic.get(answered.topic), at);
+    if (!this.#stored.has(answered)) return;
+    for (const other of this.#stored.trailing((other) => other !== answered)) {
+      if (other.topic === answered.topic || (isShared && !this.#isApart(other.topic))) this.#advancedAt.set(other, at);
+    }
+  }
+
+  advanceAll() {
+    this.#allAt = now();
+  }
+
+  /** @type {(topic: string | undefined) => any} Returns the oldest question of a channel that has some. */
+  firstOf(topic) {
+    return this.#byTopic.get(topic).first;
+  }
+
+  /** @type {(question: any) => number} */
+  advancedAt(question) {
+    const { topic, isStored } = question;
+    const own = this.#advancedAt.get(isStored ? question : this.#byTopic.get(topic)) ?? -Infinity;
+    return Math.max(own, this.#allAt, isStored || this.#isApart(topic) ? -Infinity : this.#sharedAt);
   }
 }
 

@@ -1,8 +1,9 @@
 // Decides which of the waiting pushes may be on their way.
 //
-// A push stands in the queue of its channel. Unless it is a call, it also stands in the one queue of raw routes. It
-// waits only for the earlier pushes of its queues. A node stops reading once a session has too many open pushes, so
-// the backlog of a slow channel stays here.
+// A push waits only for the earlier pushes of its queues, which `backlog.js` has. A node stops reading once a session
+// has too many open pushes, so the backlog of a slow channel stays here.
+
+import { byPlace } from "./backlog.js";
 
 // How many pushes are sent before the first is acknowledged.
 const WINDOW = 32;
@@ -24,15 +25,14 @@ const LAST_ROOM = {
  * @property {(push: any) => boolean} isSent Returns true if the push was sent on this connection.
  * @property {(push: any) => boolean} isCall Returns true if the push has an order only within its channel.
  * @property {(push: any) => boolean} awaitsChannel Returns true until the node has decided the push's subscription.
- *
- * @typedef {{ push: any, queues: SendQueue[], turn: number }} Candidate `turn` counts from 1 in each queue.
  */
 
 export class SendWindow {
   /** True while calls have their last chance. They then wait neither for answers nor for subscriptions. */
   isLast = false;
-  /** @type {Map<string, { topic: string, length: number }>} The calls that are sent and not answered, by key. */
-  #unanswered = new Map();
+  /** @type {any[]} The pushes that may be on their way, oldest first. */
+  pushes = [];
+  #places = new CallPlaces();
   #hooks;
 
   /** @param {WindowHooks} hooks */
@@ -40,101 +40,107 @@ export class SendWindow {
     this.#hooks = hooks;
   }
 
-  /** @param {any} push */
-  handleSent(push) {
-    if (this.#needsPlace(push)) this.#unanswered.set(push.key, { topic: push.topic, length: push.text.length });
+  /** @type {(push: any, backlog: import("./backlog.js").Backlog) => void} Its channel then has the last turn. */
+  handleSent(push, { channels }) {
+    if (this.#needsPlace(push)) this.#places.add(push);
+    const queue = channels.get(push.topic);
+    if (channels.delete(push.topic)) channels.set(push.topic, queue);
   }
 
   /** @type {(keys?: string[]) => boolean} Frees the places of these calls, or all. Returns false for none. */
-  tryFree(keys = [...this.#unanswered.keys()]) {
-    const { size } = this.#unanswered;
-    for (const key of keys) this.#unanswered.delete(key);
-    return this.#unanswered.size < size;
+  tryFree(keys = this.#places.keys) {
+    return keys.filter((key) => this.#places.tryDelete(key)).length > 0;
   }
 
-  /** @type {(pushes: any[]) => any[]} Returns the pushes that may be on their way. The queues take turns. */
-  choose(pushes) {
-    const { isSent } = this.#hooks;
+  /** @param {import("./backlog.js").Backlog} backlog Updates `pushes`. */
+  choose(backlog) {
     const room = this.isLast ? LAST_ROOM : USUAL_ROOM;
-    const queues = new SendQueues();
-    const all = new CallLoad();
-    for (const { topic, length } of this.#unanswered.values()) {
-      queues.ofChannel(topic).load.add(length);
-      all.add(length);
-    }
-    const candidates = this.#candidates(pushes, queues, room.window);
-    let free = room.window - candidates.filter(({ push }) => isSent(push) && !push.overtakes).length;
-    const tryAdmit = (/** @type {any} */ push) => {
-      if (free <= 0) return false;
-      if (this.#needsPlace(push)) {
-        const { load } = queues.ofChannel(push.topic);
-        const { length } = push.text;
-        if (load.calls > 0 && !(load.fits(length, room.channel) && all.fits(length, room.all))) return false;
-        load.add(length);
-        all.add(length);
-      }
-      free -= 1;
-      return true;
-    };
-    const chosen = [];
-    for (const { push, queues: own } of candidates.sort((one, other) => one.turn - other.turn)) {
-      if (isSent(push) || push.overtakes || (!own.some(({ isFull }) => isFull) && tryAdmit(push))) chosen.push(push);
-      else for (const queue of own) queue.isFull = true;
-    }
-    return chosen;
+    const sent = this.pushes.filter((push) => this.#hooks.isSent(push) && !push.overtakes && backlog.has(push));
+    const admitted = sent.length < room.window ? this.#admit(backlog, room, room.window - sent.length) : [];
+    this.pushes = [...sent, ...admitted, ...backlog.overtaking.leading((_, at) => at < WINDOW)].sort(byPlace);
   }
 
-  /** @type {(pushes: any[], all: SendQueues, mostCalls: number) => Candidate[]} Returns the front of each queue. */
-  #candidates(pushes, all, mostCalls) {
-    const hooks = this.#hooks;
-    const candidates = [];
-    let waiting = null;
-    for (const push of pushes) {
-      // A backlog mostly consists of like pushes, and only the first of them changes anything.
-      if (waiting !== null && areAlike(push, waiting) && !hooks.isSent(push)) continue;
-      const isCall = hooks.isCall(push);
-      const queues = all.of(push, isCall);
-      let turn = 0;
-      for (const queue of queues) turn = Math.max(turn, queue.turn + 1);
-      const waits = turn > (isCall ? mostCalls : WINDOW) || (!(isCall && this.isLast) && hooks.awaitsChannel(push));
-      if (!waits || hooks.isSent(push)) candidates.push({ push, queues, turn });
-      for (const queue of queues) queue.turn = waits ? Infinity : turn;
-      if (waits) waiting = push;
+  /**
+   * Returns further pushes that have room. The queues take turns, and each ends at its first push that must wait.
+   * @type {(backlog: import("./backlog.js").Backlog, room: typeof USUAL_ROOM, free: number) => any[]}
+   */
+  #admit({ channels, raw }, room, free) {
+    const { isSent, isCall, awaitsChannel } = this.#hooks;
+    const admitted = [];
+    const reserved = [];
+    const passed = new Set([undefined]);
+    const due = [];
+    let rawCount = 0;
+    for (const { first } of channels.values()) due.push(first);
+    for (let at = 0; at < due.length && admitted.length < free; at++) {
+      const push = due[at];
+      if (passed.has(push)) continue;
+      const channel = channels.get(push.topic);
+      const isRaw = raw.has(push);
+      if (isRaw && !(passed.has(raw.before(push)) && passed.has(channel.before(push)))) continue;
+      if (!isSent(push)) {
+        if ((isRaw && rawCount >= WINDOW) || (!(this.isLast && isCall(push)) && awaitsChannel(push))) continue;
+        if (this.#needsPlace(push)) {
+          if (!this.#places.fits(push, room)) continue;
+          this.#places.add(push);
+          reserved.push(push.key);
+        }
+        admitted.push(push);
+      }
+      passed.add(push);
+      due.push(channel.after(push));
+      if (isRaw) due.push(raw.after(push));
+      rawCount += Number(isRaw);
     }
-    return candidates;
+    // A call keeps its place only once it is sent.
+    this.tryFree(reserved);
+    return admitted;
   }
 
   /** @type {(push: any) => boolean} */
   #needsPlace(push) {
-    return this.#hooks.isCall(push) && !push.isAnswered && !this.#unanswered.has(push.key);
+    return this.#hooks.isCall(push) && !push.isAnswered && !this.#places.has(push.key);
   }
 }
 
-/** The queues during one choice. */
-class SendQueues {
-  #raw = new SendQueue();
-  #overtaking = new SendQueue();
-  /** @type {Map<string, SendQueue>} */
+/** The calls that are sent and not answered. */
+class CallPlaces {
+  /** @type {Map<string, { topic: string, length: number }>} */
+  #byKey = new Map();
+  /** @type {Map<string, CallLoad>} */
   #channels = new Map();
+  #all = new CallLoad();
 
-  /** @type {(push: any, isCall: boolean) => SendQueue[]} */
-  of({ topic, overtakes }, isCall) {
-    if (topic === undefined) return [overtakes ? this.#overtaking : this.#raw];
-    return isCall ? [this.ofChannel(topic)] : [this.ofChannel(topic), this.#raw];
+  get keys() {
+    return [...this.#byKey.keys()];
   }
 
-  /** @type {(topic: string) => SendQueue} */
-  ofChannel(topic) {
-    return this.#channels.get(topic) ?? this.#channels.set(topic, new SendQueue()).get(topic);
+  /** @param {any} call */
+  add({ key, topic, text: { length } }) {
+    this.#byKey.set(key, { topic, length });
+    if (!this.#channels.has(topic)) this.#channels.set(topic, new CallLoad());
+    for (const load of [this.#channels.get(topic), this.#all]) load.add(1, length);
   }
-}
 
-class SendQueue {
-  /** The turn of its last push. Infinity once a push must wait, because all later ones must too. */
-  turn = 0;
-  /** True once a push has found no room. */
-  isFull = false;
-  load = new CallLoad();
+  /** @type {(key: string) => boolean} */
+  tryDelete(key) {
+    const { topic, length } = this.#byKey.get(key) ?? {};
+    if (!this.#byKey.delete(key)) return false;
+    for (const load of [this.#channels.get(topic), this.#all]) load.add(-1, -length);
+    if (this.#channels.get(topic).calls === 0) this.#channels.delete(topic);
+    return true;
+  }
+
+  /** @type {(key: string) => boolean} */
+  has(key) {
+    return this.#byKey.has(key);
+  }
+
+  /** @type {(call: any, room: typeof USUAL_ROOM) => boolean} The first call of a channel always fits. */
+  fits({ topic, text: { length } }, room) {
+    const load = this.#channels.get(topic);
+    return load === undefined || (load.fits(length, room.channel) && this.#all.fits(length, room.all));
+  }
 }
 
 /** A number of unanswered calls, and the length of their frames. */
@@ -142,9 +148,9 @@ class CallLoad {
   calls = 0;
   length = 0;
 
-  /** @param {number} length */
-  add(length) {
-    this.calls += 1;
+  /** @type {(calls: number, length: number) => void} */
+  add(calls, length) {
+    this.calls += calls;
     this.length += length;
   }
 
@@ -152,10 +158,4 @@ class CallLoad {
   fits(length, limit) {
     return this.calls < limit.calls && this.length + length <= limit.length;
   }
-}
-
-/** @type {(one: any, other: any) => boolean} Returns true for pushes that certainly stand in the same queues. */
-function areAlike(one, other) {
-  const isSameKind = one.isCall === other.isCall && one.isQuestion === other.isQuestion;
-  return isSameKind && one.topic === other.topic && one.overtakes === other.overtakes;
 }
