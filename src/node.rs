@@ -250,7 +250,7 @@ impl Node {
     /// Returns this node's routes as a service, to be mounted in a server of your own.
     ///
     /// Unless routes take these paths, the service also serves `/exosphere.js`, a client for pages, with
-    /// `/exosphere.mjs`, the same client as a module, and `/exosphere.d.ts`, its types.
+    /// `/exosphere.mjs`, the same client as a module, `/exosphere.readable.js`, its source, and `/exosphere.d.ts`, its types.
     ///
     /// The service implements both `tower`'s and `hyper`'s `Service`. Your server must allow HTTP/1.1
     /// upgrades, or clients cannot use WebSockets.

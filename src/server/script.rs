@@ -1,8 +1,8 @@
 //! Serves the files of the client script for browsers, unless the application has a route at their
 //! path.
 //!
-//! The source is the modules in `script/parts`, which a node joins into one classic script. So each `import` must
-//! end with `;` and rename nothing, `export` must stand before a declaration, and top-level names must be unique.
+//! The source is the modules in `script/parts`. The files in `script/served` are generated from them and committed, so
+//! that a build needs no Node.js. `npm run --prefix tests/clients fix` writes them.
 
 use std::{io::Read, sync::LazyLock};
 
@@ -42,10 +42,11 @@ impl File {
     }
 }
 
-static FILES: LazyLock<[File; 3]> = LazyLock::new(|| {
+static FILES: LazyLock<[File; 4]> = LazyLock::new(|| {
     let module = include_str!("script/exosphere.mjs").replace("./parts/api.js", "./exosphere.js");
     [
-        File::new("/exosphere.js", JAVASCRIPT, join_parts()),
+        File::new("/exosphere.js", JAVASCRIPT, MINIFIED.to_owned()),
+        File::new("/exosphere.readable.js", JAVASCRIPT, READABLE.to_owned()),
         File::new("/exosphere.mjs", JAVASCRIPT, module),
         File::new("/exosphere.d.ts", TEXT, include_str!("script/exosphere.d.ts").to_owned()),
     ]
@@ -84,80 +85,8 @@ pub(super) fn answer(method: &Method, path: &str, headers: &HeaderMap) -> Option
     Some(response)
 }
 
-/// Joins the modules into one classic script. `script/join.mjs` makes the same text for the npm package.
-fn join_parts() -> String {
-    let mut body = String::new();
-    let mut is_in_import = false;
-    for line in PARTS.join("\n").lines() {
-        if is_in_import || line.starts_with("import ") {
-            is_in_import = !line.ends_with(';');
-        } else if !line.is_empty() {
-            body.extend(["  ", line.strip_prefix("export ").unwrap_or(line), "\n"]);
-        } else if !body.ends_with("\n\n") {
-            body.push('\n');
-        }
-    }
-    include_str!("script/wrapper.js").replace("// The parts go here.", body.trim())
-}
-
-/// The modules of the script. `storage.js` and `api.js` come after the parts that they use while they load.
-const PARTS: &[&str] = &[
-    include_str!("script/parts/client.js"),
-    include_str!("script/parts/client/persistence.js"),
-    include_str!("script/parts/client/phase.js"),
-    include_str!("script/parts/client/liveness.js"),
-    include_str!("script/parts/client/http-reader.js"),
-    include_str!("script/parts/client/identity-check.js"),
-    include_str!("script/parts/client/single-use.js"),
-    include_str!("script/parts/client/renewal.js"),
-    include_str!("script/parts/dialing.js"),
-    include_str!("script/parts/dialing/nodes.js"),
-    include_str!("script/parts/dialing/fallback.js"),
-    include_str!("script/parts/dialing/probe-race.js"),
-    include_str!("script/parts/address.js"),
-    include_str!("script/parts/transports.js"),
-    include_str!("script/parts/tab-scheduler.js"),
-    include_str!("script/parts/postman.js"),
-    include_str!("script/parts/current-user.js"),
-    include_str!("script/parts/channels.js"),
-    include_str!("script/parts/channel.js"),
-    include_str!("script/parts/channel/stall.js"),
-    include_str!("script/parts/listener.js"),
-    include_str!("script/parts/events.js"),
-    include_str!("script/parts/state.js"),
-    include_str!("script/parts/state/reducers.js"),
-    include_str!("script/parts/state/copy.js"),
-    include_str!("script/parts/state/kept.js"),
-    include_str!("script/parts/state/map.js"),
-    include_str!("script/parts/state/optimistic.js"),
-    include_str!("script/parts/streams.js"),
-    include_str!("script/parts/streams/assembly.js"),
-    include_str!("script/parts/answering.js"),
-    include_str!("script/parts/queries.js"),
-    include_str!("script/parts/http.js"),
-    include_str!("script/parts/errors.js"),
-    include_str!("script/parts/outbox.js"),
-    include_str!("script/parts/inbox.js"),
-    include_str!("script/parts/storage/database.js"),
-    include_str!("script/parts/storage/store.js"),
-    include_str!("script/parts/storage/locks.js"),
-    include_str!("script/parts/storage.js"),
-    include_str!("script/parts/inbox/confirmer.js"),
-    include_str!("script/parts/listener/queue.js"),
-    include_str!("script/parts/outbox/backlog.js"),
-    include_str!("script/parts/outbox/window.js"),
-    include_str!("script/parts/outbox/questions.js"),
-    include_str!("script/parts/outbox/giving-up.js"),
-    include_str!("script/parts/outbox/unload-guard.js"),
-    include_str!("script/parts/channel/missing.js"),
-    include_str!("script/parts/client/page-exit.js"),
-    include_str!("script/parts/client/token.js"),
-    include_str!("script/parts/common.js"),
-    include_str!("script/parts/json.js"),
-    include_str!("script/parts/queue.js"),
-    include_str!("script/parts/plug.js"),
-    include_str!("script/parts/api.js"),
-];
+const MINIFIED: &str = include_str!("script/served/exosphere.js");
+const READABLE: &str = include_str!("script/served/exosphere.readable.js");
 
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -187,6 +116,10 @@ mod tests {
         assert!(again.into_body().collect().await.unwrap().to_bytes().is_empty());
         let other = ask("/exosphere.mjs", Some(&tag)).unwrap();
         assert_eq!(other.status(), StatusCode::OK);
+        let readable = ask("/exosphere.readable.js", Some(&tag)).unwrap();
+        let source = readable.into_body().collect().await.unwrap().to_bytes();
+        assert!(source.starts_with(b"// exosphere.js: "));
+        assert!(source.len() > script.len());
 
         let accepting = |value| {
             HeaderMap::from_iter([(header::ACCEPT_ENCODING, HeaderValue::from_static(value))])

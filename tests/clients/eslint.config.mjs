@@ -7,7 +7,7 @@ import baseline, { OLDEST } from "./lint/baseline.mjs";
 
 export default [
   // npm generates these files.
-  { ignores: ["examples/board/page/dist", "tests/clients/stack/target"] },
+  { ignores: ["examples/board/page/dist", "src/server/script/served", "tests/clients/stack/target"] },
   js.configs.recommended,
   stylistic.configs.customize({ quotes: "double", semi: true, arrowParens: true, braceStyle: "1tbs", quoteProps: "as-needed" }),
   {

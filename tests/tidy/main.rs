@@ -74,7 +74,8 @@ const WRITTEN: &[&str] = &[
 ];
 
 /// Generated files with one of these extensions.
-const GENERATED: &[&str] = &["Cargo.lock", "exosphere.js", "package-lock.json"];
+const GENERATED: &[&str] =
+    &["Cargo.lock", "exosphere.js", "exosphere.readable.js", "package-lock.json"];
 
 /// A file of the repository.
 struct File {

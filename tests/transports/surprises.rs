@@ -213,9 +213,9 @@ async fn the_answer_to_an_upgrade_has_the_tracking_id() {
     assert!(node.locate(id.parse().unwrap()).is_some());
 }
 
-/// The limit only catches accidents, such as a response that is no longer compressed.
+/// The manual promises this size.
 #[tokio::test]
-async fn a_browser_downloads_less_than_150_kb_for_the_script() {
+async fn a_browser_downloads_less_than_55_kb_for_the_script() {
     let place = Place::new("script-size");
     let (_node, http) = start(&place).await;
     let mut stream = TcpStream::connect(http).await.unwrap();
@@ -226,5 +226,5 @@ async fn a_browser_downloads_less_than_150_kb_for_the_script() {
     let bytes = within(TIMEOUT, "the script", stream.read_to_end(&mut response)).await.unwrap();
     println!("the response has {bytes} bytes");
     assert!(response.starts_with(b"HTTP/1.1 200"));
-    assert!(bytes < 150_000);
+    assert!(bytes < 55_000);
 }

@@ -1,7 +1,11 @@
-// Prints the classic script `exosphere.js` for the npm package. Nodes join the same text in `script.rs`.
+// Joins the modules in `parts` into one classic script, and prints it. `tests/clients/lint/served.mjs` saves that for nodes.
+//
+// So each `import` must end with `;` and rename nothing, `export` must stand before a declaration, and top-level names
+// must be unique.
 
 import { readFileSync } from "node:fs";
 
+// `storage` and `api` come after the parts that they use while they load.
 const PARTS = [
   "client",
   "client/persistence",

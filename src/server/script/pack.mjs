@@ -1,7 +1,6 @@
 // Prepares this folder for `npm pack`: adds the licences and the CommonJS files, and puts the classic script in the place
 // of `exosphere.js`. With `--undo`, it restores the folder.
 
-import { execFileSync } from "node:child_process";
 import { copyFileSync, existsSync, readFileSync, renameSync, rmSync, writeFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 
@@ -25,12 +24,12 @@ function hooksAsCommonJs() {
 }
 
 function prepare() {
-  const script = execFileSync(process.execPath, [here("join.mjs")]);
+  const script = readFileSync(here("served/exosphere.readable.js"), "utf8");
   writeFileSync(here("exosphere.cjs"), script + exportsOf("...globalThis.exosphere, default: globalThis.exosphere"));
   writeFileSync(here("react.cjs"), hooksAsCommonJs());
   for (const name of LICENCES) copyFileSync(here(`../../../${name}`), here(name));
   renameSync(here("exosphere.js"), here("unpacked.js"));
-  writeFileSync(here("exosphere.js"), script);
+  copyFileSync(here("served/exosphere.js"), here("exosphere.js"));
 }
 
 function undo() {

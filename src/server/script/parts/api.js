@@ -10,6 +10,10 @@ function connect(urls, options = {}) {
   return new Client(urls, options);
 }
 
+// A console shows the name of an error's class, which minifying changes.
+for (const [name, type] of Object.entries({ ConnectionError, Refusal, TimeoutError }))
+  Object.defineProperty(type, "name", { value: name });
+
 // The compiler compares this constant with `exosphere.d.ts`. It would not check an assignment to `page`.
 /** @type {typeof import("../exosphere.js").default} */
 const api = Object.freeze({ connect, plug, version: VERSION, ConnectionError, Refusal, TimeoutError });
