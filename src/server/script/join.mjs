@@ -35,6 +35,7 @@ const PARTS = [
   "state/kept",
   "state/map",
   "state/optimistic",
+  "state/own-changes",
   "streams",
   "streams/assembly",
   "answering",

@@ -9,13 +9,19 @@ import { items, Storage } from "./storage.mjs";
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const GLOBALS = ["globalThis", "window", "document", "location", "navigator", "console", "setTimeout", "clearTimeout", "setInterval", "clearInterval", "setImmediate", "MessageChannel", "BroadcastChannel", "performance", "Date", "Math", "crypto", "WebSocket", "fetch", "localStorage", "sessionStorage", "indexedDB", "IDBKeyRange", "reportError", "process"];
 
+/** The name of the compiled script in stack traces and in coverage. */
+export const SCRIPT_NAME = "page-script.js";
+
+/** Makes each text differ, so that V8 does not reuse code that it has compiled without counters. */
+let compilations = 0;
+
 /** Compiles the script in a folder. Returns a function that runs it with a page's globals, with or without React. */
 export async function compile(folder) {
   const at = (name) => resolve(ROOT, folder, name);
   const alias = { exosphere: at("exosphere.mjs"), "exosphere/react": at("react.mjs"), react: "react-19", "react-dom": "react-dom-19" };
   const load = async (code) => {
     const text = await bundle(code, { alias, format: "iife", globalName: "loaded", define: { "process.env.NODE_ENV": '"development"' } });
-    return new Function(...GLOBALS, `${text}; return loaded;`);
+    return new Function(...GLOBALS, `${text}; return loaded; // ${(compilations += 1)}\n//# sourceURL=${SCRIPT_NAME}`);
   };
   const plain = await load('export * from "exosphere";');
   const react = await load('export * from "exosphere/react"; export * as React from "react"; export { createRoot } from "react-dom/client"; export { flushSync } from "react-dom";');

@@ -5,11 +5,13 @@
 import assert from "node:assert/strict";
 import { Answering } from "../../../src/server/script/parts/answering.js";
 import { readArguments, run } from "../support/clients.mjs";
+import { BACKLOG_CASES } from "./backlog-cases.mjs";
 import { ALL_REDUCERS, BOARD } from "./board.mjs";
 import { compile } from "./browser.mjs";
 import { CALL_CASES } from "./call-cases.mjs";
 import { DISPLAY_CASES } from "./display-cases.mjs";
 import { FINDING_A_NODE } from "./finding-cases.mjs";
+import { growthCases } from "./growth-cases.mjs";
 import { HOOK_CASES } from "./hook-cases.mjs";
 import { JSON_CASES } from "./json-cases.mjs";
 import { LIST_CASES } from "./list-cases.mjs";
@@ -27,6 +29,7 @@ import { ON_EACH_TRANSPORT } from "./transport-cases.mjs";
 import { newWorld } from "./world.mjs";
 
 const { named } = readArguments("seeded/cases.mjs [--only WORDS] [--script FOLDER]", 0);
+const folder = named.script ?? "src/server/script";
 
 /** @type {Record<string, (world: any) => Promise<void>>} */
 const CASES = {
@@ -43,6 +46,7 @@ const CASES = {
   ...TOKEN_CASES,
   ...LOSS_CASES,
   ...JSON_CASES,
+  ...BACKLOG_CASES,
   async "a page with single-use tickets and no WebSocket says why it cannot work, and goes on when it can"({ open, clock, cluster, line, handled }) {
     const [serve, used] = [cluster.request.bind(cluster), new Set()];
     cluster.request = (request, to) => {
@@ -546,9 +550,11 @@ for (const [name, check] of Object.entries(BY_TRANSPORT)) {
     CASES[`${name}, by ${transport}`] = (world) => check({ ...world, open: (options, tab) => world.open({ transports: [transport], ...options }, tab) });
   }
 }
+// Last, because counting blocks discards optimized code.
+Object.assign(CASES, growthCases(folder));
 
 await run(300_000, async () => {
-  const script = await compile(named.script ?? "src/server/script");
+  const script = await compile(folder);
   const failed = [];
   for (const [name, check] of Object.entries(CASES).filter(([name]) => name.includes(named.only ?? ""))) {
     await check(newWorld(script)).catch((error) => (failed.push(name), console.error(`${name}: ${error.stack}`)));

@@ -90,7 +90,7 @@ export const MAP_CASES = {
   async "a change is shown once although another write comes between its own and its answer"() {
     const copy = new StateCopy((state) => state, 1);
     copy.version = 0;
-    const shown = () => (copy.advance(), (copy.confirmed?.claps ?? 0) + copy.own.length);
+    const shown = () => (copy.advance(), (copy.confirmed?.claps ?? 0) + copy.own.pending.size);
     const answerFirst = copy.addOwnChange("clap");
     copy.handleEntries({ claps: 1 });
     const answerSecond = copy.addOwnChange("clap");
@@ -99,7 +99,7 @@ export const MAP_CASES = {
     assert.equal(shown(), 2);
     copy.handleEntries({ claps: 2, other: 1 });
     answerSecond(0);
-    assert.deepEqual([shown(), copy.own], [2, []]);
+    assert.deepEqual([shown(), copy.own.pending.size], [2, 0]);
   },
 
   async "a repeated write does not end a later transaction"(world) {
@@ -156,6 +156,41 @@ export const MAP_CASES = {
     }
   },
 
+  async "each state of a map is a new plain object, with any keys in their order"(world) {
+    const { copy, write } = await followTable(world);
+    const states = [];
+    for (const [at, key] of ["m", "z", "__proto__", "n", "m"].entries()) {
+      write(key, at + 1);
+      await world.clock.pass(1000);
+      states.push(copy.state);
+    }
+    assert.deepEqual(states.map((state) => Object.keys(state).join()), ["m", "m,z", "__proto__,m,z", "__proto__,m,n,z", "__proto__,m,n,z"]);
+    assert.equal(Object.getPrototypeOf(copy.state), Object.prototype);
+    KEYS.forEach((key, at) => write(key, at + 10, at < KEYS.length - 1 || undefined));
+    await world.clock.pass(1000);
+    assert.deepEqual(Object.keys(copy.state), [...KEYS, "__proto__", "m", "n", "z"].sort());
+  },
+
+  async "a load that a busy node puts off is reported only if that lasts"({ open, clock, cluster }) {
+    serveMap(cluster);
+    const { client, errors } = await open();
+    const serve = cluster.request.bind(cluster);
+    let refusals = 0;
+    cluster.request = (request, to) => {
+      if (!request.query.has("X-Exosphere-State") || refusals-- <= 0) return serve(request, to);
+      to.head(503, { "X-Atmosphere-error": "too many pages are on their way", "Retry-After": "1" });
+      to.end();
+      return () => {};
+    };
+    for (const { count, reported } of [{ count: 2, reported: 0 }, { count: 5, reported: 1 }]) {
+      refusals = count;
+      const map = client.follow(BOARD, {});
+      await clock.pass(15_000);
+      assert.deepEqual([map.view.status, errors.length], ["ready", reported]);
+      map.close();
+    }
+  },
+
   async "a checksum that arrives during a map's first load causes no second one"({ open, clock, cluster }) {
     const loads = serveMap(cluster);
     cluster.loadMs = 2000;
@@ -171,7 +206,7 @@ export const MAP_CASES = {
     cluster.slowHandlers.set(BOARD, 5000);
     const map = (await open()).client.follow(BOARD, { ping: (state) => state });
     await clock.pass(1000);
-    const copying = mock.method(Object, "fromEntries");
+    const copying = mock.method(Object, "setPrototypeOf");
     map.change("ping");
     for (const key of KEYS) cluster.publish(BOARD, JSON.stringify(["map:remove", { key, order: "b" }]));
     await clock.pass(4000);

@@ -230,6 +230,8 @@ export class DuplicateFilter {
   #progress;
   /** @type {Map<string, Cause>} */
   #causes;
+  /** @type {Map<string, Cause>} The latest of those. A page with `persist` reads them after each message. */
+  #latestCauses;
   /** For each topic and origin, the number of the first message received live. All later ones arrive live too. */
   #live = new Map();
   /** @type {Map<string, string>} For each topic that keeps its last value, the sort key of the latest one. */
@@ -238,6 +240,7 @@ export class DuplicateFilter {
   constructor(progress = [], causes = []) {
     this.#progress = new OriginProgress(progress);
     this.#causes = new Map(causes.map((cause) => [cause[0], cause]));
+    this.#latestCauses = new Map(this.#causes);
   }
 
   isNew(frame) {
@@ -282,7 +285,10 @@ export class DuplicateFilter {
     // A message is published twice if a node was taken for dead by mistake. Only the first one counts.
     const first = this.#causes.get(cause) ?? [cause, id, keyed, checksum(message + binary)];
     const later = (keyed ?? NaN) - (first[2] ?? NaN);
-    setRecent(this.#causes, cause, later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first, CAUSES_LIMIT);
+    /** @type {Cause} */
+    const kept = later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first;
+    setRecent(this.#causes, cause, kept, CAUSES_LIMIT);
+    setRecent(this.#latestCauses, cause, kept, CAUSES_KEPT);
     return first[1] === id || Math.abs(later) >= DUPLICATE_WINDOW_MS;
   }
 
@@ -297,7 +303,7 @@ export class DuplicateFilter {
 
   /** Returns the latest causes, to be saved for the next page load. */
   causes() {
-    return [...this.#causes.values()].slice(-CAUSES_KEPT);
+    return [...this.#latestCauses.values()];
   }
 
   /** @type {(frame: { topic: string, order?: string, value?: boolean }) => boolean} Returns false for a value that is known, or that a later one has overtaken. */

@@ -480,7 +480,7 @@ class FollowedState {
     this.#show({ state, confirmed, version, status: "ready", error, hasOlder, ...(isRestored && { stale: true }) });
   }
 
-  /** @type {(state: any, pending: import("./state/copy.js").OwnChange) => any} */
+  /** @type {(state: any, pending: import("./state/own-changes.js").OwnChange) => any} */
   #applyPending(state, pending) {
     const [{ reduce }] = this.followers;
     try {

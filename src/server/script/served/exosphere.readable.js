@@ -5730,7 +5730,7 @@
       this.#show({ state, confirmed, version, status: "ready", error, hasOlder, ...(isRestored && { stale: true }) });
     }
 
-    /** @type {(state: any, pending: import("./state/copy.js").OwnChange) => any} */
+    /** @type {(state: any, pending: import("./state/own-changes.js").OwnChange) => any} */
     #applyPending(state, pending) {
       const [{ reduce }] = this.followers;
       try {
@@ -5860,8 +5860,6 @@
   /**
    * @typedef {{ version: number, state?: any, cursor?: string, start?: number, orders?: Record<string, string>, floor?: string }} Loaded The result of a load. `state` is missing if the client already had this version. Only a map or a table has `orders`, and only a table has `floor`.
    * @typedef {{ version: number, confirmed: any, window: RowWindow, isVersioned: boolean }} SavedCopy
-   * @typedef {{ change: any, text: string, number: number, version?: number, expectedBy?: number, wasTried?: boolean, entriesBefore?: number }} OwnChange It has a version once it is answered,
-   * and was tried once its reducer has run. While it has `expectedBy`, its version causes no load. `entriesBefore` counts the states of a map that came before its answer.
    * @typedef {object} Load
    * @property {number | "none"} known The version for which the node may leave the state out.
    * @property {string} rows
@@ -5913,10 +5911,7 @@
     failures = 0;
     /** @type {number | undefined} When the next load begins. */
     loadAt = 0;
-    /** @type {OwnChange[]} The page's own changes that `confirmed` does not contain yet. */
-    own = [];
-    /** How many changes the page has made. */
-    ownCount = 0;
+    own = new OwnChanges();
     /** The highest version that the client knows to exist. */
     #highestVersion = -1;
     /** The highest version that the last load for missing changes was to bring. */
@@ -5934,7 +5929,7 @@
     #reuseDetector = new VersionReuseDetector();
     /** @type {Map<number, any>} The changes that wait for an earlier version, by their versions. */
     #ahead = new Map();
-    /** @type {{ accept: () => void, until: number, ownCount: number, entries: number }[]} The messages and loads that wait for the answers to the page's own changes. */
+    /** @type {{ accept: () => void, until: number, lastOwn?: import("./own-changes.js").OwnChange, entries: number }[]} The messages and loads that wait for the answers to the page's own changes. */
     #arrivals = [];
     /** How many states of a map have arrived, and how many of them `confirmed` has had. */
     #entries = { arrived: 0, accepted: 0 };
@@ -6002,14 +5997,11 @@
      */
     addOwnChange(change) {
       const before = this.version;
-      /** @type {OwnChange} */
-      const own = { change, text: writeJson(change), number: ++this.ownCount };
-      this.own.push(own);
+      const own = this.own.add(change);
       return (version) => {
-        own.version = version;
-        own.entriesBefore = this.#entries.arrived;
-        if (this.#hasBeenLate) own.expectedBy = now() + LATE_CHANGE_MS;
-        else this.#highestVersion = Math.max(this.#highestVersion, version);
+        const expectedBy = this.#hasBeenLate ? now() + LATE_CHANGE_MS : undefined;
+        this.own.handleAnswer(own, { version, entriesBefore: this.#entries.arrived, expectedBy });
+        if (!this.#hasBeenLate) this.#highestVersion = Math.max(this.#highestVersion, version);
         if (version >= 0 && version < before) this.#reset();
       };
     }
@@ -6018,8 +6010,7 @@
     handleMessage({ version, change, reset }) {
       const text = writeJson(change);
       if (change !== undefined && version <= this.#overdueVersion) this.#hasBeenLate = true;
-      const isLikeOwn = this.own.some((own) => own.text === text);
-      this.#queueArrival(isLikeOwn ? Infinity : OWN_ANSWER_MS, () => {
+      this.#queueArrival(this.own.hasText(text) ? Infinity : OWN_ANSWER_MS, () => {
         this.#highestVersion = Math.max(this.#highestVersion, version);
         if (reset === true) {
           this.#reuseDetector = new VersionReuseDetector();
@@ -6109,16 +6100,17 @@
     }
 
     /**
-     * Plans a retry of a failed load. The first few failures are not lasting, because a node may just have died.
+     * Plans a retry of a failed load. The first few failures are not lasting, because a node may just have died or be
+     * busy, unless it asks for a long wait.
      * @type {(waitMs: number) => { isLasting: boolean }}
      */
     handleFailure(waitMs) {
       const { isPage, known } = this.#load;
-      const pause = Math.max(waitMs, Math.min(LONGEST_RELOAD_MS, 100 * 2 ** this.failures++));
+      const backoffMs = Math.min(LONGEST_RELOAD_MS, 100 * 2 ** this.failures++);
       this.#load = null;
       if (!isPage && this.#staleness !== "reset") this.#staleness = known === "none" ? "reset" : "gap";
-      this.loadAt = now() + pause * (1 + Math.random());
-      return { isLasting: pause > MISSING_CHANGE_MS };
+      this.loadAt = now() + Math.max(waitMs, backoffMs) * (1 + Math.random());
+      return { isLasting: backoffMs > MISSING_CHANGE_MS || waitMs > LONGEST_RELOAD_MS };
     }
 
     /**
@@ -6142,13 +6134,12 @@
         arrivals.shift().accept();
         this.#applyAhead();
       }
-      this.#settleOwnChanges();
+      // The page's overdue changes count as missing.
+      this.#highestVersion = Math.max(this.#highestVersion, this.own.takeOverdue());
+      this.own.settle({ version: this.version, highestVersion: this.#highestVersion, entries: this.#entries.accepted });
       this.wantedRows = Math.min(this.wantedRows, this.room);
       this.#planLoad();
-      return this.own.reduce(
-        (next, { expectedBy = Infinity }) => Math.min(next, expectedBy),
-        arrivals[0]?.until ?? Infinity,
-      );
+      return Math.min(this.own.dueAt, arrivals[0]?.until ?? Infinity);
     }
 
     /**
@@ -6158,29 +6149,12 @@
      */
     #countClearArrivals() {
       let clear = 0;
-      let next = 0;
-      let needed = 0;
-      for (const [at, { ownCount, entries }] of this.#arrivals.entries()) {
-        while (this.own[next]?.number <= ownCount) needed = Math.max(needed, this.own[next++].entriesBefore ?? Infinity);
+      for (const [at, { lastOwn, entries }] of this.#arrivals.entries()) {
+        const needed = lastOwn?.entriesNeeded ?? 0;
         if (needed === Infinity) break;
         if (needed <= entries) clear = at + 1;
       }
       return clear;
-    }
-
-    /** Counts the page's overdue changes as missing. Drops those that are confirmed, or that a load has not found. */
-    #settleOwnChanges() {
-      for (const own of this.own) {
-        if (own.expectedBy <= now()) {
-          own.expectedBy = undefined;
-          this.#highestVersion = Math.max(this.#highestVersion, own.version);
-        }
-      }
-      this.own = this.own.filter(({ version, expectedBy, entriesBefore }) => {
-        // What the change has written to a map may still wait for the answers to later changes.
-        if (version === undefined || this.#entries.accepted < entriesBefore) return true;
-        return this.version < version && (expectedBy !== undefined || version <= this.#highestVersion);
-      });
     }
 
     #planLoad() {
@@ -6210,7 +6184,7 @@
 
     /** @type {(waitMs: number, accept: () => void) => void} */
     #queueArrival(waitMs, accept) {
-      this.#arrivals.push({ accept, until: now() + waitMs, ownCount: this.ownCount, entries: this.#entries.arrived });
+      this.#arrivals.push({ accept, until: now() + waitMs, lastOwn: this.own.newest, entries: this.#entries.arrived });
     }
 
     #markGap() {
@@ -6451,16 +6425,22 @@
   // contains all writes up to its floor, so those are ignored.
 
   // The least time between two states, for each key. A state is a whole copy, so a large one comes less often.
-  const PAUSE_PER_KEY_MS = 0.005;
+  const PAUSE_PER_KEY_MS = 0.01;
+  // So many new keys of one state are put into their places one by one. For more, it is faster to sort all.
+  const FEW_KEYS = 64;
 
-  /** @typedef {{ order: string, value?: any, isRecent: boolean }} MapWrite A removal has no value. A recent write has arrived since the last load began. */
+  /** @typedef {{ key: string, order: string, value?: any, isRecent: boolean }} MapWrite A removal has no value. A recent write has arrived since the last load began. */
 
   class MapCopy {
     /** False until a load has shown that the state is a map. */
     isLoaded = false;
     /** @type {Map<string, MapWrite>} The entries, and the removals since the last checksum. */
     #writes = new Map();
-    /** @type {[string, MapWrite][]} The writes that wait for the last one of their transaction. */
+    /** @type {MapWrite[]} The same writes. They are in the order of their keys, unless `#inserted` is beyond `FEW_KEYS`. */
+    #sorted = [];
+    /** How many new keys since the last state did not belong at the end. */
+    #inserted = 0;
+    /** @type {MapWrite[]} The writes that wait for the last one of their transaction. */
     #held = [];
     /** The order up to which the latest load contains all writes. It is empty unless that load was of a table. */
     #floor = "";
@@ -6496,9 +6476,9 @@
       const { name, data } = eventOf(message) ?? {};
       if (!["map:set", "map:remove"].includes(name) || typeof data?.order !== "string") return false;
       if (this.#recovery === "awaitsLoad" || data.order <= this.#floor) return true;
-      const write = { order: data.order, value: data.value, isRecent: true };
-      if (data.more === true) this.#held.push([data.key, write]);
-      else this.#endTransaction(data.key, write);
+      const write = { key: data.key, order: data.order, value: data.value, isRecent: true };
+      if (data.more === true) this.#held.push(write);
+      else this.#endTransaction(write);
       return true;
     }
 
@@ -6523,15 +6503,17 @@
       this.isLoaded = orders !== undefined;
       if (this.#recovery === "loading") this.#recovery = "whole";
       this.#floor = floor;
-      this.#held = this.#held.filter(([, { order }]) => order > floor);
+      this.#held = this.#held.filter(({ order }) => order > floor);
       this.release();
       this.#writes = new Map();
-      for (const [key, order] of Object.entries(orders ?? {})) {
+      this.#sorted = [];
+      for (const key in orders) {
+        const order = orders[key];
+        const known = before.get(key);
         // A value that has not changed stays the same object, so that a page need not draw it again.
-        const { value } = before.get(key)?.order === order ? before.get(key) : { value: state[key] };
-        this.#writes.set(key, { order, value, isRecent: false });
+        this.#add({ key, order, value: known?.order === order ? known.value : state[key], isRecent: false });
       }
-      for (const [key, write] of before) if (write.isRecent && write.order > floor) this.#merge(key, write);
+      for (const write of before.values()) if (write.isRecent && write.order > floor) this.#merge(write);
     }
 
     /**
@@ -6545,32 +6527,59 @@
       for (const { order, value } of this.#writes.values()) if (value !== undefined) own ^= hashOfOrder(order);
       if (own >>> 0 !== checksum) return false;
       for (const [key, { value }] of this.#writes) if (value === undefined) this.#writes.delete(key);
+      this.#sorted = this.#sorted.filter(({ value }) => value !== undefined);
       return true;
     }
 
     /** @returns {Record<string, any>} The entries in the order of their keys. They count as shown now. */
     takeState() {
-      const entries = [...this.#writes.keys()].sort().map((key) => [key, this.#writes.get(key).value]);
+      if (this.#inserted > FEW_KEYS) this.#sorted.sort((one, other) => (one.key < other.key ? -1 : 1));
+      this.#inserted = 0;
       this.#isChanged = false;
       this.release();
-      this.#pausedUntil = now() + Math.floor(PAUSE_PER_KEY_MS * entries.length);
-      return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
+      this.#pausedUntil = now() + Math.floor(PAUSE_PER_KEY_MS * this.#sorted.length);
+      // An object without a prototype fills faster, and takes the key "__proto__" like any other.
+      const state = Object.create(null);
+      for (const { key, value } of this.#sorted) if (value !== undefined) state[key] = value;
+      return Object.setPrototypeOf(state, Object.prototype);
     }
 
-    /** @type {(key: string, last: MapWrite) => void} Merges the held writes and the last one. */
-    #endTransaction(key, last) {
+    /** @param {MapWrite} last Merges the held writes and the last one. */
+    #endTransaction(last) {
       // After a reconnect, an earlier transaction may come again. Its last write does not end the held one.
-      if (last.order < this.#held[0]?.[1].order && this.#writes.get(key)?.order >= last.order) return;
-      for (const [heldKey, write] of this.#held.splice(0)) this.#merge(heldKey, write);
-      this.#merge(key, last);
+      if (last.order < this.#held[0]?.order && this.#writes.get(last.key)?.order >= last.order) return;
+      for (const write of this.#held.splice(0)) this.#merge(write);
+      this.#merge(last);
     }
 
-    /** @type {(key: string, write: MapWrite) => void} */
-    #merge(key, write) {
-      if (this.#writes.get(key)?.order >= write.order) return;
-      this.#writes.set(key, write);
+    /** @param {MapWrite} write */
+    #merge(write) {
+      const known = this.#writes.get(write.key);
+      if (known?.order >= write.order) return;
+      if (known === undefined) this.#add(write);
+      else Object.assign(known, write);
       this.#isChanged = true;
     }
+
+    /** @param {MapWrite} write The first one of its key. */
+    #add(write) {
+      const sorted = this.#sorted;
+      if (sorted.at(-1)?.key > write.key && ++this.#inserted <= FEW_KEYS)
+        sorted.splice(placeOf(write.key, sorted), 0, write);
+      else sorted.push(write);
+      this.#writes.set(write.key, write);
+    }
+  }
+
+  /** @type {(key: string, sorted: MapWrite[]) => number} Returns how many writes have a lower key. */
+  function placeOf(key, sorted) {
+    let low = 0;
+    for (let high = sorted.length; low < high;) {
+      const middle = (low + high) >>> 1;
+      if (sorted[middle].key < key) low = middle + 1;
+      else high = middle;
+    }
+    return low;
   }
 
   /** @type {(order: string) => number} FNV-1a. */
@@ -6604,32 +6613,135 @@
     /**
      * Catches up with a copy. Returns when to call this again, if it has put some of that off.
      * @param {import("./copy.js").StateCopy} copy
-     * @param {(state: any, pending: import("./copy.js").OwnChange) => any} apply
+     * @param {(state: any, pending: import("./own-changes.js").OwnChange) => any} apply
      * @returns {number}
      */
-    update({ version, confirmed, own, ownCount }, apply) {
+    update({ version, confirmed, own: { pending, newest } }, apply) {
       if (version < 0) return Infinity;
-      const added = own.filter(({ number }) => number > this.#last);
+      const added = pending.trailing(({ number }) => number > this.#last);
       const isOutdated =
-        version !== this.version || confirmed !== this.confirmed || own.length - added.length < this.#count;
-      this.#last = ownCount;
-      if (!isOutdated || (own.length > FEW_CHANGES && now() < this.#pausedUntil)) {
+        version !== this.version || confirmed !== this.confirmed || pending.size - added.length < this.#count;
+      this.#last = newest?.number ?? 0;
+      if (!isOutdated || (pending.size > FEW_CHANGES && now() < this.#pausedUntil)) {
         if (added.length > 0) this.#add(added, apply);
         return isOutdated ? this.#pausedUntil : Infinity;
       }
       const began = now();
       Object.assign(this, { version, confirmed, state: confirmed });
       this.#count = 0;
-      this.#add(own, apply);
+      this.#add([...pending], apply);
       this.#pausedUntil = now() + PAUSE_FACTOR * (now() - began);
       return Infinity;
     }
 
-    /** @type {(changes: import("./copy.js").OwnChange[], apply: (state: any, pending: any) => any) => void} */
+    /** @type {(changes: import("./own-changes.js").OwnChange[], apply: (state: any, pending: any) => any) => void} */
     #add(changes, apply) {
       this.#count += changes.length;
       this.revision += 1;
       for (const pending of changes) this.state = apply(this.state, pending);
+    }
+  }
+
+  // The changes that a page has made, until the confirmed state contains them or never will.
+  //
+  // An answered change first waits for the states of a map that came before its answer, and then for its version.
+
+  /**
+   * @typedef {object} OwnChange
+   * @property {any} change
+   * @property {string} text
+   * @property {number} number
+   * @property {number} entriesNeeded The highest `entriesBefore` of it and all earlier ones. Infinite until all are answered.
+   * @property {number} [version] The version in its answer, or -1 for none.
+   * @property {number} [entriesBefore] How many states of a map came before its answer.
+   * @property {number} [expectedBy] Until then, its version causes no load.
+   * @property {boolean} [wasTried] True once its reducer has run.
+   */
+
+  class OwnChanges {
+    /** @type {Queue<OwnChange>} */
+    pending = new Queue();
+    /** @type {OwnChange | undefined} The last one that the page has made. It need not be pending. */
+    newest = undefined;
+    /** @type {Queues<string, OwnChange>} */
+    #byText = new Queues();
+    /** @type {Queue<OwnChange>} The first one without an answer, and all later ones. */
+    #unclear = new Queue();
+    /** @type {Queue<OwnChange>} */
+    #awaitingEntries = new Queue();
+    /** @type {OwnChange[]} The lowest version first. */
+    #awaitingVersion = [];
+    /** @type {Queue<OwnChange>} Those with `expectedBy`. */
+    #expected = new Queue();
+    #entriesNeeded = 0;
+    /** The highest known version at the last `settle`. */
+    #highestVersion = -1;
+
+    /** When the next expected change is overdue. */
+    get dueAt() {
+      return this.#expected.first?.expectedBy ?? Infinity;
+    }
+
+    /** @type {(change: any) => OwnChange} */
+    add(change) {
+      const own = { change, text: writeJson(change), number: (this.newest?.number ?? 0) + 1, entriesNeeded: Infinity };
+      this.pending.add(own);
+      this.#byText.add(own.text, own);
+      this.#unclear.add(own);
+      return (this.newest = own);
+    }
+
+    /** @type {(own: OwnChange, answer: Pick<OwnChange, "version" | "entriesBefore" | "expectedBy">) => void} */
+    handleAnswer(own, answer) {
+      this.#awaitingEntries.add(Object.assign(own, answer));
+      if (own.expectedBy !== undefined) this.#expected.add(own);
+      for (const clear of this.#unclear.leading(({ version }) => version !== undefined)) {
+        this.#unclear.delete(clear);
+        clear.entriesNeeded = this.#entriesNeeded = Math.max(this.#entriesNeeded, clear.entriesBefore);
+      }
+    }
+
+    /** @returns {number} Stops expecting the changes that are overdue. Returns their highest version, or -1. */
+    takeOverdue() {
+      let highest = -1;
+      for (const own of this.#expected.leading(({ expectedBy }) => expectedBy <= now())) {
+        this.#expected.delete(own);
+        highest = Math.max(highest, own.version);
+      }
+      return highest;
+    }
+
+    /**
+     * Drops the changes that are confirmed, or that a load has not found.
+     * @param {{ version: number, highestVersion: number, entries: number }} copy `entries` counts the states of a map that it has had.
+     */
+    settle({ version, highestVersion, entries }) {
+      const isAwaited = (/** @type {OwnChange} */ own) =>
+        version < own.version && (own.version <= highestVersion || this.#expected.has(own));
+      const waiting = this.#awaitingVersion;
+      // A load that lowers the highest version may affect any of them.
+      const unsure = highestVersion < this.#highestVersion ? waiting.splice(0) : [];
+      this.#highestVersion = highestVersion;
+      while (waiting[0]?.version <= version) this.#drop(waiting.shift());
+      for (const own of [...unsure, ...this.#awaitingEntries.leading(({ entriesBefore }) => entriesBefore <= entries)]) {
+        this.#awaitingEntries.delete(own);
+        let at = waiting.length;
+        while (isAwaited(own) && waiting[at - 1]?.version > own.version) at -= 1;
+        if (isAwaited(own)) waiting.splice(at, 0, own);
+        else this.#drop(own);
+      }
+    }
+
+    /** @type {(text: string) => boolean} */
+    hasText(text) {
+      return this.#byText.has(text);
+    }
+
+    /** @param {OwnChange} own */
+    #drop(own) {
+      this.pending.delete(own);
+      this.#byText.remove(own.text, own);
+      this.#expected.delete(own);
     }
   }
 
@@ -8333,6 +8445,8 @@
     #progress;
     /** @type {Map<string, Cause>} */
     #causes;
+    /** @type {Map<string, Cause>} The latest of those. A page with `persist` reads them after each message. */
+    #latestCauses;
     /** For each topic and origin, the number of the first message received live. All later ones arrive live too. */
     #live = new Map();
     /** @type {Map<string, string>} For each topic that keeps its last value, the sort key of the latest one. */
@@ -8341,6 +8455,7 @@
     constructor(progress = [], causes = []) {
       this.#progress = new OriginProgress(progress);
       this.#causes = new Map(causes.map((cause) => [cause[0], cause]));
+      this.#latestCauses = new Map(this.#causes);
     }
 
     isNew(frame) {
@@ -8385,7 +8500,10 @@
       // A message is published twice if a node was taken for dead by mistake. Only the first one counts.
       const first = this.#causes.get(cause) ?? [cause, id, keyed, checksum(message + binary)];
       const later = (keyed ?? NaN) - (first[2] ?? NaN);
-      setRecent(this.#causes, cause, later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first, CAUSES_LIMIT);
+      /** @type {Cause} */
+      const kept = later >= DUPLICATE_WINDOW_MS ? [cause, id, keyed] : first;
+      setRecent(this.#causes, cause, kept, CAUSES_LIMIT);
+      setRecent(this.#latestCauses, cause, kept, CAUSES_KEPT);
       return first[1] === id || Math.abs(later) >= DUPLICATE_WINDOW_MS;
     }
 
@@ -8400,7 +8518,7 @@
 
     /** Returns the latest causes, to be saved for the next page load. */
     causes() {
-      return [...this.#causes.values()].slice(-CAUSES_KEPT);
+      return [...this.#latestCauses.values()];
     }
 
     /** @type {(frame: { topic: string, order?: string, value?: boolean }) => boolean} Returns false for a value that is known, or that a later one has overtaken. */

@@ -6,6 +6,7 @@
 
 import { isObject, now } from "../common.js";
 import { writeJson } from "../json.js";
+import { OwnChanges } from "./own-changes.js";
 
 // How long an incoming change waits for answers. A load waits until they have come, and so does a change that equals one of the page's own.
 const OWN_ANSWER_MS = 1000;
@@ -28,8 +29,6 @@ export const WINDOW_ROWS = 5000;
 /**
  * @typedef {{ version: number, state?: any, cursor?: string, start?: number, orders?: Record<string, string>, floor?: string }} Loaded The result of a load. `state` is missing if the client already had this version. Only a map or a table has `orders`, and only a table has `floor`.
  * @typedef {{ version: number, confirmed: any, window: RowWindow, isVersioned: boolean }} SavedCopy
- * @typedef {{ change: any, text: string, number: number, version?: number, expectedBy?: number, wasTried?: boolean, entriesBefore?: number }} OwnChange It has a version once it is answered,
- * and was tried once its reducer has run. While it has `expectedBy`, its version causes no load. `entriesBefore` counts the states of a map that came before its answer.
  * @typedef {object} Load
  * @property {number | "none"} known The version for which the node may leave the state out.
  * @property {string} rows
@@ -81,10 +80,7 @@ export class StateCopy {
   failures = 0;
   /** @type {number | undefined} When the next load begins. */
   loadAt = 0;
-  /** @type {OwnChange[]} The page's own changes that `confirmed` does not contain yet. */
-  own = [];
-  /** How many changes the page has made. */
-  ownCount = 0;
+  own = new OwnChanges();
   /** The highest version that the client knows to exist. */
   #highestVersion = -1;
   /** The highest version that the last load for missing changes was to bring. */
@@ -102,7 +98,7 @@ export class StateCopy {
   #reuseDetector = new VersionReuseDetector();
   /** @type {Map<number, any>} The changes that wait for an earlier version, by their versions. */
   #ahead = new Map();
-  /** @type {{ accept: () => void, until: number, ownCount: number, entries: number }[]} The messages and loads that wait for the answers to the page's own changes. */
+  /** @type {{ accept: () => void, until: number, lastOwn?: import("./own-changes.js").OwnChange, entries: number }[]} The messages and loads that wait for the answers to the page's own changes. */
   #arrivals = [];
   /** How many states of a map have arrived, and how many of them `confirmed` has had. */
   #entries = { arrived: 0, accepted: 0 };
@@ -170,14 +166,11 @@ export class StateCopy {
    */
   addOwnChange(change) {
     const before = this.version;
-    /** @type {OwnChange} */
-    const own = { change, text: writeJson(change), number: ++this.ownCount };
-    this.own.push(own);
+    const own = this.own.add(change);
     return (version) => {
-      own.version = version;
-      own.entriesBefore = this.#entries.arrived;
-      if (this.#hasBeenLate) own.expectedBy = now() + LATE_CHANGE_MS;
-      else this.#highestVersion = Math.max(this.#highestVersion, version);
+      const expectedBy = this.#hasBeenLate ? now() + LATE_CHANGE_MS : undefined;
+      this.own.handleAnswer(own, { version, entriesBefore: this.#entries.arrived, expectedBy });
+      if (!this.#hasBeenLate) this.#highestVersion = Math.max(this.#highestVersion, version);
       if (version >= 0 && version < before) this.#reset();
     };
   }
@@ -186,8 +179,7 @@ export class StateCopy {
   handleMessage({ version, change, reset }) {
     const text = writeJson(change);
     if (change !== undefined && version <= this.#overdueVersion) this.#hasBeenLate = true;
-    const isLikeOwn = this.own.some((own) => own.text === text);
-    this.#queueArrival(isLikeOwn ? Infinity : OWN_ANSWER_MS, () => {
+    this.#queueArrival(this.own.hasText(text) ? Infinity : OWN_ANSWER_MS, () => {
       this.#highestVersion = Math.max(this.#highestVersion, version);
       if (reset === true) {
         this.#reuseDetector = new VersionReuseDetector();
@@ -277,16 +269,17 @@ export class StateCopy {
   }
 
   /**
-   * Plans a retry of a failed load. The first few failures are not lasting, because a node may just have died.
+   * Plans a retry of a failed load. The first few failures are not lasting, because a node may just have died or be
+   * busy, unless it asks for a long wait.
    * @type {(waitMs: number) => { isLasting: boolean }}
    */
   handleFailure(waitMs) {
     const { isPage, known } = this.#load;
-    const pause = Math.max(waitMs, Math.min(LONGEST_RELOAD_MS, 100 * 2 ** this.failures++));
+    const backoffMs = Math.min(LONGEST_RELOAD_MS, 100 * 2 ** this.failures++);
     this.#load = null;
     if (!isPage && this.#staleness !== "reset") this.#staleness = known === "none" ? "reset" : "gap";
-    this.loadAt = now() + pause * (1 + Math.random());
-    return { isLasting: pause > MISSING_CHANGE_MS };
+    this.loadAt = now() + Math.max(waitMs, backoffMs) * (1 + Math.random());
+    return { isLasting: backoffMs > MISSING_CHANGE_MS || waitMs > LONGEST_RELOAD_MS };
   }
 
   /**
@@ -310,13 +303,12 @@ export class StateCopy {
       arrivals.shift().accept();
       this.#applyAhead();
     }
-    this.#settleOwnChanges();
+    // The page's overdue changes count as missing.
+    this.#highestVersion = Math.max(this.#highestVersion, this.own.takeOverdue());
+    this.own.settle({ version: this.version, highestVersion: this.#highestVersion, entries: this.#entries.accepted });
     this.wantedRows = Math.min(this.wantedRows, this.room);
     this.#planLoad();
-    return this.own.reduce(
-      (next, { expectedBy = Infinity }) => Math.min(next, expectedBy),
-      arrivals[0]?.until ?? Infinity,
-    );
+    return Math.min(this.own.dueAt, arrivals[0]?.until ?? Infinity);
   }
 
   /**
@@ -326,29 +318,12 @@ export class StateCopy {
    */
   #countClearArrivals() {
     let clear = 0;
-    let next = 0;
-    let needed = 0;
-    for (const [at, { ownCount, entries }] of this.#arrivals.entries()) {
-      while (this.own[next]?.number <= ownCount) needed = Math.max(needed, this.own[next++].entriesBefore ?? Infinity);
+    for (const [at, { lastOwn, entries }] of this.#arrivals.entries()) {
+      const needed = lastOwn?.entriesNeeded ?? 0;
       if (needed === Infinity) break;
       if (needed <= entries) clear = at + 1;
     }
     return clear;
-  }
-
-  /** Counts the page's overdue changes as missing. Drops those that are confirmed, or that a load has not found. */
-  #settleOwnChanges() {
-    for (const own of this.own) {
-      if (own.expectedBy <= now()) {
-        own.expectedBy = undefined;
-        this.#highestVersion = Math.max(this.#highestVersion, own.version);
-      }
-    }
-    this.own = this.own.filter(({ version, expectedBy, entriesBefore }) => {
-      // What the change has written to a map may still wait for the answers to later changes.
-      if (version === undefined || this.#entries.accepted < entriesBefore) return true;
-      return this.version < version && (expectedBy !== undefined || version <= this.#highestVersion);
-    });
   }
 
   #planLoad() {
@@ -378,7 +353,7 @@ export class StateCopy {
 
   /** @type {(waitMs: number, accept: () => void) => void} */
   #queueArrival(waitMs, accept) {
-    this.#arrivals.push({ accept, until: now() + waitMs, ownCount: this.ownCount, entries: this.#entries.arrived });
+    this.#arrivals.push({ accept, until: now() + waitMs, lastOwn: this.own.newest, entries: this.#entries.arrived });
   }
 
   #markGap() {

@@ -10,16 +10,22 @@ import { Deferred, now } from "../common.js";
 import { eventOf } from "../events.js";
 
 // The least time between two states, for each key. A state is a whole copy, so a large one comes less often.
-const PAUSE_PER_KEY_MS = 0.005;
+const PAUSE_PER_KEY_MS = 0.01;
+// So many new keys of one state are put into their places one by one. For more, it is faster to sort all.
+const FEW_KEYS = 64;
 
-/** @typedef {{ order: string, value?: any, isRecent: boolean }} MapWrite A removal has no value. A recent write has arrived since the last load began. */
+/** @typedef {{ key: string, order: string, value?: any, isRecent: boolean }} MapWrite A removal has no value. A recent write has arrived since the last load began. */
 
 export class MapCopy {
   /** False until a load has shown that the state is a map. */
   isLoaded = false;
   /** @type {Map<string, MapWrite>} The entries, and the removals since the last checksum. */
   #writes = new Map();
-  /** @type {[string, MapWrite][]} The writes that wait for the last one of their transaction. */
+  /** @type {MapWrite[]} The same writes. They are in the order of their keys, unless `#inserted` is beyond `FEW_KEYS`. */
+  #sorted = [];
+  /** How many new keys since the last state did not belong at the end. */
+  #inserted = 0;
+  /** @type {MapWrite[]} The writes that wait for the last one of their transaction. */
   #held = [];
   /** The order up to which the latest load contains all writes. It is empty unless that load was of a table. */
   #floor = "";
@@ -55,9 +61,9 @@ export class MapCopy {
     const { name, data } = eventOf(message) ?? {};
     if (!["map:set", "map:remove"].includes(name) || typeof data?.order !== "string") return false;
     if (this.#recovery === "awaitsLoad" || data.order <= this.#floor) return true;
-    const write = { order: data.order, value: data.value, isRecent: true };
-    if (data.more === true) this.#held.push([data.key, write]);
-    else this.#endTransaction(data.key, write);
+    const write = { key: data.key, order: data.order, value: data.value, isRecent: true };
+    if (data.more === true) this.#held.push(write);
+    else this.#endTransaction(write);
     return true;
   }
 
@@ -82,15 +88,17 @@ export class MapCopy {
     this.isLoaded = orders !== undefined;
     if (this.#recovery === "loading") this.#recovery = "whole";
     this.#floor = floor;
-    this.#held = this.#held.filter(([, { order }]) => order > floor);
+    this.#held = this.#held.filter(({ order }) => order > floor);
     this.release();
     this.#writes = new Map();
-    for (const [key, order] of Object.entries(orders ?? {})) {
+    this.#sorted = [];
+    for (const key in orders) {
+      const order = orders[key];
+      const known = before.get(key);
       // A value that has not changed stays the same object, so that a page need not draw it again.
-      const { value } = before.get(key)?.order === order ? before.get(key) : { value: state[key] };
-      this.#writes.set(key, { order, value, isRecent: false });
+      this.#add({ key, order, value: known?.order === order ? known.value : state[key], isRecent: false });
     }
-    for (const [key, write] of before) if (write.isRecent && write.order > floor) this.#merge(key, write);
+    for (const write of before.values()) if (write.isRecent && write.order > floor) this.#merge(write);
   }
 
   /**
@@ -104,32 +112,59 @@ export class MapCopy {
     for (const { order, value } of this.#writes.values()) if (value !== undefined) own ^= hashOfOrder(order);
     if (own >>> 0 !== checksum) return false;
     for (const [key, { value }] of this.#writes) if (value === undefined) this.#writes.delete(key);
+    this.#sorted = this.#sorted.filter(({ value }) => value !== undefined);
     return true;
   }
 
   /** @returns {Record<string, any>} The entries in the order of their keys. They count as shown now. */
   takeState() {
-    const entries = [...this.#writes.keys()].sort().map((key) => [key, this.#writes.get(key).value]);
+    if (this.#inserted > FEW_KEYS) this.#sorted.sort((one, other) => (one.key < other.key ? -1 : 1));
+    this.#inserted = 0;
     this.#isChanged = false;
     this.release();
-    this.#pausedUntil = now() + Math.floor(PAUSE_PER_KEY_MS * entries.length);
-    return Object.fromEntries(entries.filter(([, value]) => value !== undefined));
+    this.#pausedUntil = now() + Math.floor(PAUSE_PER_KEY_MS * this.#sorted.length);
+    // An object without a prototype fills faster, and takes the key "__proto__" like any other.
+    const state = Object.create(null);
+    for (const { key, value } of this.#sorted) if (value !== undefined) state[key] = value;
+    return Object.setPrototypeOf(state, Object.prototype);
   }
 
-  /** @type {(key: string, last: MapWrite) => void} Merges the held writes and the last one. */
-  #endTransaction(key, last) {
+  /** @param {MapWrite} last Merges the held writes and the last one. */
+  #endTransaction(last) {
     // After a reconnect, an earlier transaction may come again. Its last write does not end the held one.
-    if (last.order < this.#held[0]?.[1].order && this.#writes.get(key)?.order >= last.order) return;
-    for (const [heldKey, write] of this.#held.splice(0)) this.#merge(heldKey, write);
-    this.#merge(key, last);
+    if (last.order < this.#held[0]?.order && this.#writes.get(last.key)?.order >= last.order) return;
+    for (const write of this.#held.splice(0)) this.#merge(write);
+    this.#merge(last);
   }
 
-  /** @type {(key: string, write: MapWrite) => void} */
-  #merge(key, write) {
-    if (this.#writes.get(key)?.order >= write.order) return;
-    this.#writes.set(key, write);
+  /** @param {MapWrite} write */
+  #merge(write) {
+    const known = this.#writes.get(write.key);
+    if (known?.order >= write.order) return;
+    if (known === undefined) this.#add(write);
+    else Object.assign(known, write);
     this.#isChanged = true;
   }
+
+  /** @param {MapWrite} write The first one of its key. */
+  #add(write) {
+    const sorted = this.#sorted;
+    if (sorted.at(-1)?.key > write.key && ++this.#inserted <= FEW_KEYS)
+      sorted.splice(placeOf(write.key, sorted), 0, write);
+    else sorted.push(write);
+    this.#writes.set(write.key, write);
+  }
+}
+
+/** @type {(key: string, sorted: MapWrite[]) => number} Returns how many writes have a lower key. */
+function placeOf(key, sorted) {
+  let low = 0;
+  for (let high = sorted.length; low < high;) {
+    const middle = (low + high) >>> 1;
+    if (sorted[middle].key < key) low = middle + 1;
+    else high = middle;
+  }
+  return low;
 }
 
 /** @type {(order: string) => number} FNV-1a. */

@@ -24,28 +24,28 @@ export class OptimisticState {
   /**
    * Catches up with a copy. Returns when to call this again, if it has put some of that off.
    * @param {import("./copy.js").StateCopy} copy
-   * @param {(state: any, pending: import("./copy.js").OwnChange) => any} apply
+   * @param {(state: any, pending: import("./own-changes.js").OwnChange) => any} apply
    * @returns {number}
    */
-  update({ version, confirmed, own, ownCount }, apply) {
+  update({ version, confirmed, own: { pending, newest } }, apply) {
     if (version < 0) return Infinity;
-    const added = own.filter(({ number }) => number > this.#last);
+    const added = pending.trailing(({ number }) => number > this.#last);
     const isOutdated =
-      version !== this.version || confirmed !== this.confirmed || own.length - added.length < this.#count;
-    this.#last = ownCount;
-    if (!isOutdated || (own.length > FEW_CHANGES && now() < this.#pausedUntil)) {
+      version !== this.version || confirmed !== this.confirmed || pending.size - added.length < this.#count;
+    this.#last = newest?.number ?? 0;
+    if (!isOutdated || (pending.size > FEW_CHANGES && now() < this.#pausedUntil)) {
       if (added.length > 0) this.#add(added, apply);
       return isOutdated ? this.#pausedUntil : Infinity;
     }
     const began = now();
     Object.assign(this, { version, confirmed, state: confirmed });
     this.#count = 0;
-    this.#add(own, apply);
+    this.#add([...pending], apply);
     this.#pausedUntil = now() + PAUSE_FACTOR * (now() - began);
     return Infinity;
   }
 
-  /** @type {(changes: import("./copy.js").OwnChange[], apply: (state: any, pending: any) => any) => void} */
+  /** @type {(changes: import("./own-changes.js").OwnChange[], apply: (state: any, pending: any) => any) => void} */
   #add(changes, apply) {
     this.#count += changes.length;
     this.revision += 1;
