@@ -15,7 +15,7 @@ use super::{
 use crate::{
     hub::{
         Access, Incident, Rows,
-        shared_state::{Loaded, Loader},
+        shared_state::{Loaded, Loader, StateJson},
     },
     message::{JsonError, Message},
     proto::{Close, FailedCall, Recipients},
@@ -98,7 +98,7 @@ impl Versioned {
         Ok(Loaded {
             version: self.version,
             rows: self.cursor.and(Some(rows)),
-            json: Some(Bytes::from(json)),
+            json: Some(StateJson::new(Bytes::from(json))),
             is_private: !self.is_shared,
         })
     }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
+    sync::{OnceCell, OwnedSemaphorePermit, Semaphore, oneshot},
     time::{sleep, sleep_until, timeout, timeout_at},
 };
 use tracing::Span;
@@ -91,11 +91,36 @@ pub(crate) type Loader =
 #[derive(Clone, Debug)]
 pub(crate) struct Loaded {
     pub(crate) version: Option<u64>,
-    pub(crate) json: Option<Bytes>,
+    pub(crate) json: Option<Arc<StateJson>>,
     /// True if the state is only for the client for which it was loaded.
     pub(crate) is_private: bool,
     /// The rows that were asked for, if the state is a list.
     pub(crate) rows: Option<Rows>,
+}
+
+/// The body of the responses that one load answers.
+#[derive(Debug)]
+pub(crate) struct StateJson {
+    pub(crate) text: Bytes,
+    /// The first client that accepts gzip compresses the text for all.
+    pub(crate) gzipped: OnceCell<Bytes>,
+}
+
+impl StateJson {
+    pub(crate) fn new(text: Bytes) -> Arc<Self> {
+        Arc::new(Self { text, gzipped: OnceCell::new() })
+    }
+}
+
+impl Loaded {
+    /// Takes over the body of an `earlier` load if that is the same. Their clients then share its memory and its gzip.
+    fn share_json_of(&mut self, earlier: &Self) {
+        if let (Some(own), Some(earlier)) = (&mut self.json, &earlier.json)
+            && own.text == earlier.text
+        {
+            *own = Arc::clone(earlier);
+        }
+    }
 }
 
 /// A client's request for a shared state. It needs no data if the state still has the `known` version.
@@ -360,7 +385,10 @@ impl ClientLoader<'_> {
             if !loaded.as_ref().is_err_and(Denial::is_final) {
                 last_load.next_load_at = Some(next_at);
             }
-            let Ok(loaded) = loaded else { return Some(loaded) };
+            let Ok(mut loaded) = loaded else { return Some(loaded) };
+            if let Some(earlier) = &last_load.loaded {
+                loaded.share_json_of(earlier);
+            }
             last_load.covered_requests = covered_requests;
             last_load.loaded =
                 Some(Loaded { json: loaded.json.clone().filter(|_| !loaded.is_private), ..loaded });

@@ -1,33 +1,16 @@
 //! Encodes a topic's map or table for the clients that load it.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use serde::Serialize;
-use serde_json::value::RawValue;
+use std::{io::Write, sync::Arc};
 
 use crate::{
     api::{directory::LateCluster, handler::HandlerError},
-    hub::shared_state::{Loaded, Loader},
+    hub::shared_state::{Loaded, Loader, StateJson},
     id::SortKey,
     proto::{Close, FailedCall, wire::maps::Checksum},
 };
 
 /// The size limit of a load. It leaves room for a map that several nodes have filled at once, each up to its limit.
 const MAX_BYTES: usize = 32 << 20;
-
-/// What an entry takes in a load besides its key and its value: its order, and punctuation.
-const ENTRY_BYTES: usize = 42;
-
-/// A map as clients get it. Its version is its checksum.
-#[derive(Serialize)]
-struct LoadedMap<'a> {
-    version: u32,
-    state: BTreeMap<&'a str, &'a RawValue>,
-    orders: BTreeMap<&'a str, String>,
-    /// Of a table: it has all writes up to this order.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    floor: Option<String>,
-}
 
 /// Returns the function that loads the maps of a channel.
 pub(super) fn loader(cluster: LateCluster) -> Loader {
@@ -60,30 +43,46 @@ async fn load_table(
     load(entries, Some(rows.latest_order()))
 }
 
+/// Encodes `{"state":{KEY:VALUE},"orders":{KEY:ORDER},"version":CHECKSUM}`. The values are JSON already.
+///
+/// A table also has a `floor`: the load contains all writes up to that order.
 fn load<'a>(
     entries: impl Iterator<Item = (&'a str, &'a [u8], SortKey)>,
     floor: Option<SortKey>,
 ) -> Result<Loaded, HandlerError> {
     let mut checksum = Checksum::default();
-    let mut state = BTreeMap::new();
-    let mut orders = BTreeMap::new();
-    let mut bytes = 0;
+    let mut json = br#"{"state":{"#.to_vec();
+    let mut orders = Vec::new();
     for (key, value, order) in entries {
-        bytes += 2 * key.len() + value.len() + ENTRY_BYTES;
-        if bytes > MAX_BYTES {
+        let key_start = json.len();
+        if !orders.is_empty() {
+            json.push(b',');
+        }
+        serde_json::to_writer(&mut json, key)?;
+        json.push(b':');
+        orders.extend_from_slice(&json[key_start..]);
+        json.extend_from_slice(value);
+        orders.push(b'"');
+        orders.extend_from_slice(&order.digits());
+        orders.push(b'"');
+        checksum ^= Checksum::of(order);
+        if json.len() + orders.len() > MAX_BYTES {
             let reason =
                 "the state has more than 32 MiB, which is too much for a client: split the topic";
             return Err(Close::from(FailedCall::too_large(reason.to_owned())).into());
         }
-        checksum ^= Checksum::of(order);
-        state.insert(key, serde_json::from_slice(value)?);
-        orders.insert(key, order.to_string());
     }
-    let floor = floor.map(|floor| floor.to_string());
-    let json = serde_json::to_vec(&LoadedMap { version: checksum.0, state, orders, floor })?;
+    json.extend_from_slice(br#"},"orders":{"#);
+    json.append(&mut orders);
+    write!(json, r#"}},"version":{}"#, checksum.0)?;
+    if let Some(floor) = floor {
+        write!(json, r#","floor":"{floor}""#)?;
+    }
+    json.push(b'}');
+    json.shrink_to_fit();
     Ok(Loaded {
         version: Some(checksum.0.into()),
-        json: Some(json.into()),
+        json: Some(StateJson::new(json.into())),
         is_private: false,
         rows: None,
     })

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     base::clock,
-    hub::{AccessPermit, BucketOwner, Denial, HeldPage, Hub, RefusalCause, RefusedClient},
+    hub::{AccessPermit, BucketOwner, Denial, Hub, RefusalCause, RefusedClient},
     id::{Principal, SessionId, TopicName},
     proto::{Core, HistoryReader, Page, Position, wire::channels::HEADER},
 };
@@ -70,8 +70,9 @@ pub(super) async fn answer(
             return Some(denial.into());
         }
         let text = encode(topic, &page_for(hub, session, topic, |_| before.cloned(), at_most)?);
-        let page = EncodedPage { _memory: reader.charge(hub, text.len()), text: text.into() };
-        Some(responses::text(responses::JSON, Body::from(Bytes::from_owner(page))))
+        reader.charge_rate(hub, text.len());
+        let body = hub.gate().reads().hold_shared(reader.user, &Bytes::from(text));
+        Some(responses::text(responses::JSON, Body::from(body)))
     };
     match page.await {
         Some(response) => response,
@@ -114,25 +115,12 @@ impl Reader<'_> {
         })
     }
 
-    fn charge(&self, hub: &Hub, bytes: usize) -> HeldPage {
+    fn charge_rate(&self, hub: &Hub, bytes: usize) {
         hub.gate().limiter().charge_message(self.bucket_owner(hub), bytes, clock::now());
-        hub.gate().reads().hold(self.user, bytes)
     }
 
     fn bucket_owner(&self, hub: &Hub) -> BucketOwner {
         hub.gate().limiter().buckets_for_reading(self.path, self.topic, self.session)
-    }
-}
-
-/// The body of an answer with a page. Its memory counts until the server has written it.
-struct EncodedPage {
-    text: Bytes,
-    _memory: HeldPage,
-}
-
-impl AsRef<[u8]> for EncodedPage {
-    fn as_ref(&self) -> &[u8] {
-        &self.text
     }
 }
 

@@ -97,7 +97,9 @@ fn fill(
         at_most = frames.len().min(at_most - 1);
     };
     *bytes_left -= frames.iter().map(|frame| room_for(frame.len())).sum::<usize>();
-    page_memory.push(reader.charge(hub, frames.iter().map(String::len).sum()));
+    let bytes = frames.iter().map(String::len).sum();
+    reader.charge_rate(hub, bytes);
+    page_memory.push(hub.gate().reads().hold(user, bytes));
     let messages = frames.into_iter().rev().filter_map(|frame| RawValue::from_string(frame).ok());
     let next = page.end.iter().map(|(origin, seq)| MessageId::new(origin, seq).to_string());
     outcome.history = Some(OlderPage {

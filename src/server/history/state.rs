@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Response, StatusCode, header, request::Parts};
+use futures_util::TryFutureExt;
+use http::{HeaderValue, Response, StatusCode, header, request::Parts};
 
-use super::{EncodedPage, Reader};
+use super::Reader;
 use crate::{
     hub::{
         AccessPermit, Denial, Hub,
-        shared_state::{ClientLoader, LoadRequest},
+        shared_state::{ClientLoader, LoadRequest, StateJson},
     },
     id::{SessionId, TopicName},
     proto::{
@@ -83,7 +84,7 @@ pub(in crate::server) async fn answer(
     let reader = Reader { session, path, topic, user: requester.holder().principal.as_ref() };
     reader.check(hub)?;
     let no_bytes = 0;
-    drop(reader.charge(hub, no_bytes)); // Also a load that fails, or that the client does not wait for, counts.
+    reader.charge_rate(hub, no_bytes); // Also a load that fails, or that the client does not wait for, counts.
     let loader = ClientLoader { hub, requester, topic, allowed: permit.allowed() };
     let Some(loaded) = loader.state(load_request).await.transpose()? else {
         // Without `Retry-After`, a client asks again soon, and shows no error yet.
@@ -97,24 +98,23 @@ pub(in crate::server) async fn answer(
         hub.grant_reading_to(session, &permit.after_load());
     }
     let version = loaded.version.unwrap_or(0);
-    let text = loaded.json.unwrap_or_else(|| format!(r#"{{"version":{version}}}"#).into());
+    let only_version = || StateJson::new(format!(r#"{{"version":{version}}}"#).into());
+    let json = loaded.json.unwrap_or_else(only_version);
+    let memory = hub.gate().reads();
     // Other responses may have used up the memory during the load. The check then refuses this one.
-    if !hub.gate().reads().has_room(reader.user) {
+    if !memory.has_room(reader.user) {
         reader.check(hub)?;
     }
-    let page = EncodedPage { _memory: reader.charge(hub, text.len()), text };
-    Ok(respond(page, &requester.head().headers).await)
-}
-
-/// Returns the response with a state, which is compressed if it is large and the request allows that.
-async fn respond(mut page: EncodedPage, request: &HeaderMap) -> Response<Body> {
+    reader.charge_rate(hub, json.text.len());
+    let mut body = memory.hold_shared(reader.user, &json.text);
     let mut response = responses::text(responses::JSON, Body::default());
-    if page.text.len() >= gzip::MIN_BYTES
-        && gzip::is_accepted(request)
-        && let Ok(compressed) = gzip::compress(&page.text).await
+    let compress = || gzip::compress(&json.text).map_ok(Bytes::from);
+    if json.text.len() >= gzip::MIN_BYTES
+        && gzip::is_accepted(&requester.head().headers)
+        && let Ok(gzipped) = json.gzipped.get_or_try_init(compress).await
     {
-        page.text = compressed.into();
+        body = memory.hold_shared(reader.user, gzipped);
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     }
-    response.map(|_| Body::from(Bytes::from_owner(page)))
+    Ok(response.map(|_| Body::from(body)))
 }

@@ -24,12 +24,14 @@ pub(in crate::server) fn is_accepted(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses a body at the fastest level, because each client costs that time anew.
+/// Compresses a body at the fastest level, because its clients wait for that.
 pub(in crate::server) async fn compress(body: &[u8]) -> io::Result<Vec<u8>> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     for slice in body.chunks(SLICE_BYTES) {
         encoder.write_all(slice)?;
         yield_now().await;
     }
-    encoder.finish()
+    let mut compressed = encoder.finish()?;
+    compressed.shrink_to_fit();
+    Ok(compressed)
 }

@@ -142,6 +142,25 @@ async fn a_large_state_travels_compressed_to_a_client_that_accepts_that() {
 }
 
 #[tokio::test]
+async fn a_crowd_that_loads_one_large_map_and_takes_its_time_gets_no_error() {
+    let place = Place::new("live-crowd");
+    let (node, addr) = start(&place, App::new().channel("/map", Channel::new(anyone).map())).await;
+    let map = node.topic("/map").unwrap().map();
+    for key in 0..35 {
+        map.set(key, &"v".repeat(100_000)).await.unwrap();
+    }
+    let load = async |_| {
+        let mut page = Page::open(addr, "").await;
+        let hello = page.find(|frame| frame.get("hello").is_some()).await;
+        let session = format!("X-Atmosphere-tracking-id: {}", hello["session"].as_str().unwrap());
+        let target = "/live?X-Exosphere-Channel=/map&X-Exosphere-State=none";
+        (page, crate::support::Stream::open(addr, target, &[&session]).await)
+    };
+    let unread = futures_util::future::join_all((0..50).map(load)).await;
+    assert!(unread.iter().all(|(_, answer)| answer.status == 200));
+}
+
+#[tokio::test]
 async fn a_warning_names_a_slow_handler_while_it_still_runs() {
     async fn export(State(done): State<Arc<Notify>>) -> Result<&'static str> {
         done.notified().await;
