@@ -13,6 +13,7 @@
 //!
 //! 1. `sizes` has exactly the maps with entries, and `total` is their sum.
 //! 2. `forgotten` is, for each map, at least the number of each tombstone that this node has dropped, or has skipped by a snapshot.
+//! 3. No name is in both `entries` and `tombstones`.
 
 mod forgotten;
 mod limits;
@@ -45,8 +46,10 @@ const ENTRY_BYTES: usize = 64;
 /// The maps of all topics.
 #[derive(Debug, Default)]
 pub struct Maps {
-    /// The entries and tombstones, by the names of their records. Snapshots and readers share them.
-    records: SharedMap<Arc<str>, Record>,
+    /// The entries, by the names of their records. Snapshots and readers share them.
+    entries: SharedMap<Arc<str>, Record>,
+    /// Kept apart from the entries, so that readers need not pass them.
+    tombstones: SharedMap<Arc<str>, Record>,
     sizes: BTreeMap<TopicName, MapSize>,
     total: MapSize,
     /// The latest removals, the oldest first.
@@ -72,11 +75,18 @@ impl Maps {
         } else {
             self.removals.push_back((record.since, Arc::clone(name.text()), record.by));
         }
-        if let Some(known) = self.records.get_mut(name.text()) {
-            let replaced = std::mem::replace(known, record);
-            self.subtract_size(name, &replaced);
+        let (own_kind, other_kind) = match record.value {
+            Some(_) => (&mut self.entries, &mut self.tombstones),
+            None => (&mut self.tombstones, &mut self.entries),
+        };
+        let replaced = if let Some(known) = own_kind.get_mut(name.text()) {
+            Some(std::mem::replace(known, record))
         } else {
-            self.records.get_or_insert_with(Arc::clone(name.text()), || record);
+            own_kind.get_or_insert_with(Arc::clone(name.text()), || record);
+            other_kind.remove(name.text())
+        };
+        if let Some(replaced) = replaced {
+            self.subtract_size(name, &replaced);
         }
         if self.removals.len() > self.limits.tombstones {
             self.forget_oldest_removal();
@@ -86,7 +96,8 @@ impl Maps {
 
     /// Drops an entry or a tombstone without a trace.
     pub(super) fn forget(&mut self, name: &EntryName) {
-        if let Some(record) = self.records.remove(name.text()) {
+        self.tombstones.remove(name.text());
+        if let Some(record) = self.entries.remove(name.text()) {
             self.subtract_size(name, &record);
         }
     }
@@ -151,13 +162,13 @@ impl Maps {
 
     /// Returns the value of a key, as JSON.
     pub fn get(&self, name: &EntryName) -> Option<&Bytes> {
-        self.record(name)?.value.as_ref()
+        self.entry(name)?.value.as_ref()
     }
 
     /// Returns a topic's map as it is now. That takes next to no time, whatever its size.
     pub fn copy_of(&self, topic: &TopicName) -> MapCopy {
         let prefix = EntryName::new(topic, "");
-        MapCopy { records: self.records.part_with_prefix(prefix.text()), prefix }
+        MapCopy { records: self.entries.part_with_prefix(prefix.text()), prefix }
     }
 
     /// Returns the size of a topic's map.
@@ -221,17 +232,17 @@ impl Maps {
 
     /// Returns the record of an entry that was not removed.
     pub(super) fn entry(&self, name: &EntryName) -> Option<&Record> {
-        self.record(name).filter(|record| record.value.is_some())
+        self.entries.get(name.text())
     }
 
     /// Returns how many entries and tombstones there are.
     pub(super) fn len(&self) -> usize {
-        self.records.len()
+        self.entries.len() + self.tombstones.len()
     }
 
     /// Returns all entries and tombstones as they are now.
     pub(super) fn freeze(&self) -> Frozen<Arc<str>, Record> {
-        self.records.freeze()
+        self.entries.freeze().followed_by(self.tombstones.freeze())
     }
 
     /// Returns the highest number that a write of the key may have had, and when it was made if that is known.
@@ -242,7 +253,7 @@ impl Maps {
     }
 
     fn record(&self, name: &EntryName) -> Option<&Record> {
-        self.records.get(name.text())
+        self.entry(name).or_else(|| self.tombstones.get(name.text()))
     }
 
     /// Returns whether a write that this node has known has neither stayed, nor given way to a later value.
@@ -253,11 +264,11 @@ impl Maps {
     /// Drops the oldest tombstone, unless its key was written again since.
     fn forget_oldest_removal(&mut self) {
         if let Some((_, name, by)) = self.removals.pop_front()
-            && let Some(record) = self.records.get(&name).filter(|record| record.by == by)
+            && let Some(record) = self.tombstones.get(&name).filter(|record| record.by == by)
         {
             let topic = EntryName::parse(&name).map(|name| name.topic().clone());
             self.forgotten.raise(topic.as_ref(), WriteNumber(record.number));
-            self.records.remove(&name);
+            self.tombstones.remove(&name);
         }
     }
 }
@@ -390,6 +401,19 @@ mod tests {
     fn record(number: u64, value: Option<&'static str>, since: Instant) -> Record {
         let by = MessageId::new(node(1), Seq::new(number));
         Record { number, by, since, value: value.map(Bytes::from) }
+    }
+
+    #[test]
+    fn a_copy_has_no_tombstones_but_a_snapshot_has() {
+        let mut maps = Maps::default();
+        for (number, key, value) in
+            [(1, "a", Some("1")), (2, "a", None), (3, "b", None), (4, "b", Some("2"))]
+        {
+            assert!(maps.try_merge(&name("/a", key), record(number, value, start())));
+        }
+        assert!(!maps.try_merge(&name("/a", "a"), record(1, Some("1"), start())));
+        assert_eq!(maps.copy_of(&TopicName::parse("/a").unwrap()).records.len(), 1);
+        assert_eq!(Vec::from_iter(maps.freeze().map(|(_, record)| record.number)), [4, 2]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod users;
 use std::{
     collections::{BTreeMap, BTreeSet},
     num::NonZeroUsize,
+    ops::Bound,
     time::Duration,
 };
 
@@ -98,18 +99,18 @@ impl Node {
         while found.len() < limit && search.has_more() {
             let read = |core: &Core| {
                 let mut compared = 0;
-                for session in core.view().sessions_after(search.after).take(SLICE) {
+                for session in search.candidates(core).take(SLICE) {
                     if found.len() == limit || compared >= MAX_COMPARED {
                         return;
                     }
                     search.scanned += 1;
                     search.after = Some(session.id);
-                    if search.matches(core, session) {
+                    if search.matches(session) {
                         found.push((session.claim.node, report(core, session)));
                         compared += messages_to_compare(core, session.id);
                     }
                 }
-                search.is_exhausted = core.view().sessions_after(search.after).next().is_none();
+                search.is_exhausted = search.candidates(core).next().is_none();
             };
             self.inspect(read).await;
         }
@@ -445,14 +446,21 @@ impl<'a> Search<'a> {
         !self.is_exhausted && self.scanned < most
     }
 
-    /// Returns whether a session matches, without regard to its transport. If the filter names a transport, the session
-    /// must be connected.
-    fn matches(&self, core: &Core, session: &SessionRecord) -> bool {
-        let SessionFilter { path, state, transport, principal, prefix, .. } = self.filter;
-        let is_in = |topic: &TopicName| {
-            let key = core.replica().topics().find(topic);
-            key.is_some_and(|key| core.replica().topics_of(session.id).contains(&key))
+    /// Returns the sessions that are still to be looked at, ordered by id. With a topic, those are only its members.
+    fn candidates<'c>(&self, core: &'c Core) -> Box<dyn Iterator<Item = &'c SessionRecord> + 'c> {
+        let Some(topic) = &self.topic else {
+            return Box::new(core.view().sessions_after(self.after));
         };
+        let later = (self.after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let topic = core.replica().topics().by_name(topic);
+        let members = topic.into_iter().flat_map(move |topic| topic.members.range(later));
+        Box::new(members.filter_map(|(&session, _)| core.replica().session(session)))
+    }
+
+    /// Returns whether a candidate matches, without regard to its transport. If the filter names a transport, the session
+    /// must be connected.
+    fn matches(&self, session: &SessionRecord) -> bool {
+        let SessionFilter { path, state, transport, principal, prefix, .. } = self.filter;
         let is_of = |user: &String| {
             let principal = session.holder.principal.as_ref();
             principal.is_some_and(|principal| principal.as_str() == user)
@@ -464,7 +472,6 @@ impl<'a> Search<'a> {
             && prefix
                 .as_ref()
                 .is_none_or(|prefix| session.id.to_string().starts_with(prefix.as_str()))
-            && self.topic.as_ref().is_none_or(is_in)
             && (transport.is_none() || session.presence == Presence::Attached)
     }
 

@@ -86,6 +86,8 @@ pub struct TopicLog {
     order: Order,
     /// The time after the latest message that has moved to the past.
     past_end: Seq,
+    /// Covers the places of all entries.
+    newest: Position,
     pub(crate) version: super::version::HighestVersion,
 }
 
@@ -109,6 +111,7 @@ impl TopicLog {
             stream: None,
             order: Order::default(),
             past_end: Seq::FIRST,
+            newest: Position::new(),
             version: Default::default(),
         }
     }
@@ -133,6 +136,7 @@ impl TopicLog {
         if entry.is_past {
             self.past_end = self.past_end.max(entry.time.seq().next());
         }
+        self.newest.pass(entry.place());
         let is_own = ledger.is_own(entry.id);
         self.message_counts.count(is_own, |tally| tally.accepted += 1);
         self.own_entry_count += u64::from(is_own);
@@ -458,6 +462,11 @@ impl TopicLog {
     pub(in crate::proto) fn after(&self, cursor: Cursor) -> impl Iterator<Item = &Arc<Entry>> {
         let first = self.cursors.index_of(cursor).min(self.entries.len());
         self.entries.range(first..).map(|(_, entry)| entry)
+    }
+
+    /// Returns true only if there are entries, and `position` covers them all. It does not look at them.
+    pub(in crate::proto) fn is_covered_by(&self, position: &Position) -> bool {
+        !self.is_empty() && position.includes(&self.newest)
     }
 
     /// Returns the cursor after the newest entry.

@@ -109,7 +109,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         }
     }
 
-    pub(in crate::proto) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (chunk, at) = self.find(key);
         at.ok().map(|at| &mut self.entries_mut(chunk)[at].1)
     }
@@ -122,11 +122,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     /// Returns the value of `key`. If there is none, inserts the result of `make` first.
     ///
     /// The entries are kept in sorted chunks. A chunk that becomes full is split in halves.
-    pub(in crate::proto) fn get_or_insert_with(
-        &mut self,
-        key: K,
-        make: impl FnOnce() -> V,
-    ) -> &mut V {
+    pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         let (mut chunk, mut at) = match self.find(&key) {
             (chunk, Ok(at)) => return &mut self.entries_mut(chunk)[at].1,
             (chunk, Err(at)) => (chunk, at),
@@ -154,7 +150,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
 
     /// Removes `key`, and returns its value. Frees its chunk if that is now empty, or shrinks it if it is mostly
     /// unused.
-    pub(in crate::proto) fn remove(&mut self, key: &K) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         let (chunk, Ok(at)) = self.find(key) else { return None };
         self.len -= 1;
         let entries = self.entries_mut(chunk);
@@ -222,6 +218,14 @@ pub(in crate::proto) struct Frozen<K, V> {
     /// The index of the next entry in its chunk.
     at: usize,
     remaining: usize,
+}
+
+impl<K, V> Frozen<K, V> {
+    /// Returns these entries, and then those of `later`, of which none may have been read.
+    pub(in crate::proto) fn followed_by(self, mut later: Self) -> Self {
+        later.chunks.extend(self.chunks);
+        Self { chunks: later.chunks, at: self.at, remaining: self.remaining + later.remaining }
+    }
 }
 
 impl<K: Clone, V: Clone> Iterator for Frozen<K, V> {

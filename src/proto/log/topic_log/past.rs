@@ -166,6 +166,7 @@ impl TopicLog {
             }
         }
         self.past_end = self.past_end.max(reached);
+        self.newest.advance(PAST, reached);
         if origins.iter().any(|&origin| self.gone.has_dropped_any_of(origin))
             && self.history.messages > 0
             && let Some(first) = self.iter().map(|entry| entry.time).min()
@@ -180,6 +181,7 @@ impl TopicLog {
             reached = reached.max(self.gone.last.end_of(origin));
             self.gone.forget(origin);
             self.order.forget(origin);
+            self.newest.forget(origin);
             if let Some(removed) = &mut self.private.removed {
                 removed.forget(origin);
             }

@@ -109,6 +109,9 @@ impl Reader {
         if !self.log.given.includes(topic.log.lost()) {
             has_skipped = self.lost_before_join.is_some();
             value_before_loss = self.pass_lost(session, topic, batch);
+        } else if self.log.cursor == Cursor::default() && topic.log.is_covered_by(&self.log.given) {
+            self.log.cursor = topic.log.end(); // A new reader need not walk through the history.
+            has_skipped = true;
         }
         while left.has_room()
             && let Some(mut next) = self.log.peek(&topic.log)
