@@ -7,6 +7,7 @@ mod follower;
 mod lateness;
 mod loading;
 mod map_copy;
+mod map_state;
 mod map_task;
 mod named;
 mod version_reuse;
@@ -20,7 +21,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, future::Fuse};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::{
@@ -34,6 +35,7 @@ use self::{
     follower::{Apply, Follower, Loaded, ReceivedChange, Request, Revision},
     loading::{load, with_jitter},
     map_copy::MapCopy,
+    map_state::MapState,
     map_task::MapAnswers,
     window::Window,
 };
@@ -110,8 +112,10 @@ where
         return Err(SubscribeError::TimedOut);
     };
     window.start = start;
-    let follower =
+    let mut follower =
         Follower::new(version, state, window, reducers.apply, with_jitter(MISSING_CHANGE_TIMEOUT));
+    follower.map =
+        map.as_mut().map(|map| MapState::new(&topic, map.entries(), map.unreadable.take()));
     let (status_sender, status) = watch::channel(Ok(follower.revision()));
     let inner = Arc::new(Inner {
         channel: subscription.channel.clone(),
@@ -123,7 +127,6 @@ where
         page_error: Mutex::default(),
         map: map.is_some().then(MapAnswers::default),
     });
-    inner.handle_unreadable(map.as_mut().and_then(|map| map.unreadable.take()));
     let state = SharedState { inner: Arc::clone(&inner), status };
     tokio::spawn(async move {
         let report = |status| {
@@ -165,6 +168,13 @@ impl<S, C> Inner<S, C> {
 }
 
 impl<S: Clone, C> Inner<S, C> {
+    /// Returns the follower, with a state that the application may read.
+    fn current(&self) -> MutexGuard<'_, Follower<S, C>> {
+        let mut follower = self.follower.lock();
+        follower.update_map();
+        follower
+    }
+
     /// Records the `version` in the answer to this client's change with this `number`.
     fn record_answer(&self, number: u64, version: Option<u64>) {
         match &self.map {

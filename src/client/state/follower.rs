@@ -14,7 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{lateness::Lateness, version_reuse::VersionReuseDetector, window::Window};
+use super::{
+    lateness::Lateness, map_copy::Entries, map_state::MapState,
+    version_reuse::VersionReuseDetector, window::Window,
+};
 use crate::{
     message::Refusal,
     proto::wire::rows::{Rows, WINDOW_ROWS},
@@ -31,7 +34,10 @@ pub(super) type Apply<S, C> = Box<dyn Fn(&mut S, &C) + Send>;
 
 pub(super) struct Follower<S, C> {
     pub(super) version: u64,
+    /// Of a map, this may be outdated until [`update_map`](Self::update_map).
     pub(super) confirmed: S,
+    /// Set if the state is a map.
+    pub(super) map: Option<MapState<S>>,
     pub(super) window: Window<S>,
     /// How many older rows are wanted.
     pub(super) older_rows_wanted: usize,
@@ -58,8 +64,6 @@ pub(super) struct Follower<S, C> {
     load: Load,
     /// Why the running load keeps failing.
     load_error: Option<Refusal>,
-    /// Why the state of a map lacks some entries.
-    unreadable: Option<Refusal>,
     /// How often the state was replaced as a whole. This is the version of a map.
     pub(super) replacements: u64,
     /// Why the state may be outdated. Reset when the next load begins.
@@ -85,7 +89,9 @@ pub(super) enum ReceivedChange<S, C> {
     Change(u64, Option<(C, u64)>),
     Loaded(Loaded<S>),
     /// The new entries of a map, which has no versions.
-    Entries(S),
+    Entries(Entries),
+    /// The same, as the result of a load.
+    LoadedEntries(Entries),
     /// An older page could not be loaded.
     NoPage,
     Gap,
@@ -157,6 +163,7 @@ impl<S: Clone, C> Follower<S, C> {
         Self {
             version,
             confirmed,
+            map: None,
             target_rows: window.first_rows,
             window,
             older_rows_wanted: 0,
@@ -174,7 +181,6 @@ impl<S: Clone, C> Follower<S, C> {
             lateness: Lateness::default(),
             load: Load::NotNeeded,
             load_error: None,
-            unreadable: None,
             replacements: 0,
             staleness: Staleness::None,
             missing_change_timeout,
@@ -214,11 +220,12 @@ impl<S: Clone, C> Follower<S, C> {
     /// answers, which tell whether it already contains them. A change waits at most 1 s for that, and a loaded state 30
     /// s.
     pub(super) fn handle_received(&mut self, received: ReceivedChange<S, C>, now: Instant) {
-        let wait = if matches!(received, ReceivedChange::Loaded(..)) {
-            super::ANSWER_WITHIN
-        } else {
-            ANSWER_WITHIN
-        };
+        let wait =
+            if matches!(received, ReceivedChange::Loaded(_) | ReceivedChange::LoadedEntries(_)) {
+                super::ANSWER_WITHIN
+            } else {
+                ANSWER_WITHIN
+            };
         self.received_entries += u64::from(matches!(received, ReceivedChange::Entries(_)));
         self.queue.push_back((received, now + wait, self.own_change_count));
         self.handle_timeout(now);
@@ -232,11 +239,10 @@ impl<S: Clone, C> Follower<S, C> {
         }
     }
 
-    /// Records why entries of a map cannot be read, or with `None` that all can.
-    pub(super) fn handle_unreadable(&mut self, error: Option<Refusal>) {
-        if self.unreadable != error {
-            self.unreadable = error;
-            self.edits += 1;
+    /// Brings `confirmed` up to date, if the state is a map.
+    pub(super) fn update_map(&mut self) {
+        if let Some(map) = &mut self.map {
+            map.update(&mut self.confirmed);
         }
     }
 
@@ -322,7 +328,7 @@ impl<S: Clone, C> Follower<S, C> {
     }
 
     pub(super) fn load_error(&self) -> Option<&Refusal> {
-        self.load_error.as_ref().or(self.unreadable.as_ref())
+        self.load_error.as_ref().or_else(|| self.map.as_ref()?.unreadable())
     }
 
     /// Returns the confirmed state with the client's own changes.
@@ -430,18 +436,29 @@ impl<S: Clone, C> Follower<S, C> {
                     self.pending_page = Some(loaded);
                 }
             }
-            (ReceivedChange::Entries(state), _) => {
-                self.confirmed = state;
+            (ReceivedChange::LoadedEntries(entries), Load::Running(_)) => {
+                self.load = Load::NotNeeded;
+                self.handle_load_error(None);
+                self.accept_entries(entries);
+            }
+            (ReceivedChange::Entries(entries), _) => {
                 self.accepted_entries += 1;
-                self.replacements += 1;
-                self.edits += 1;
+                self.accept_entries(entries);
             }
             (ReceivedChange::NoPage, _) => {
                 self.load = Load::NotNeeded;
                 self.shrink(WINDOW_ROWS);
             }
-            (ReceivedChange::Loaded(_), _) => {}
+            (ReceivedChange::Loaded(_) | ReceivedChange::LoadedEntries(_), _) => {}
         }
+    }
+
+    fn accept_entries(&mut self, entries: Entries) {
+        if let Some(map) = &mut self.map {
+            map.replace(entries);
+        }
+        self.replacements += 1;
+        self.edits += 1;
     }
 
     fn reset(&mut self) {
@@ -524,8 +541,10 @@ impl<S: Clone, C> Follower<S, C> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
-    use crate::base::clock;
+    use crate::{base::clock, client::state::map_copy::MapCopy, id::SortKey, proto::testing::node};
 
     fn text() -> (Follower<String, char>, Instant) {
         let append: Apply<String, char> = Box::new(|text, letter| text.push(*letter));
@@ -554,17 +573,28 @@ mod tests {
 
     #[test]
     fn a_change_is_shown_once_although_another_write_comes_between_its_own_and_its_answer() {
-        let (mut text, now) = text();
-        let entries = |text: &str| ReceivedChange::Entries(text.to_owned());
-        let first = text.add_own_change('a');
-        text.handle_received(entries("a"), now);
-        let second = text.add_own_change('b');
-        text.handle_received(entries("ax"), now);
-        text.handle_answer(first, None, now);
-        assert_eq!(text.shown(), "ab");
-        text.handle_received(entries("axb"), now);
-        text.handle_answer(second, None, now);
-        assert_eq!(text.shown(), "axb");
+        let entries = |text: &str| {
+            let orders = json!({ "text": SortKey::new(1, node(1)).to_string() });
+            MapCopy::of_load(&json!({ "state": { "text": text }, "orders": orders }))
+                .unwrap()
+                .entries()
+        };
+        let append: Apply<BTreeMap<String, String>, char> =
+            Box::new(|map, letter| map.entry("text".to_owned()).or_default().push(*letter));
+        let now = clock::now();
+        let mut map = Follower::new(0, BTreeMap::new(), Window::whole(), append, ANSWER_WITHIN);
+        map.map = Some(MapState::new("/text", entries(""), None));
+        let first = map.add_own_change('a');
+        map.handle_received(ReceivedChange::Entries(entries("a")), now);
+        let second = map.add_own_change('b');
+        map.handle_received(ReceivedChange::Entries(entries("ax")), now);
+        map.handle_answer(first, None, now);
+        map.update_map();
+        assert_eq!(map.shown()["text"], "ab");
+        map.handle_received(ReceivedChange::Entries(entries("axb")), now);
+        map.handle_answer(second, None, now);
+        map.update_map();
+        assert_eq!(map.shown()["text"], "axb");
     }
 
     #[test]

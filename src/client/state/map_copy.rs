@@ -7,31 +7,48 @@
 //! contains all writes up to its floor, so those are ignored.
 
 use std::{
-    collections::BTreeMap,
     mem,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use serde_json::{Map, Value};
+use serde::{Serialize, Serializer};
+use serde_json::{
+    Value,
+    value::{RawValue, to_raw_value},
+};
 
 use crate::{
     id::SortKey,
     message::Refusal,
-    proto::wire::{map_event::MapEvent, maps::Checksum},
+    proto::{
+        SharedMap,
+        wire::{map_event::MapEvent, maps::Checksum},
+    },
 };
 
-/// The least time between two states, for each key. A state is a whole copy, so a large one comes less often.
-const PAUSE_PER_KEY: Duration = Duration::from_micros(5);
+/// The least time between two states, for each byte. An application may read each state whole, so a large one comes
+/// less often.
+const PAUSE_PER_BYTE: Duration = Duration::from_nanos(25);
+
+/// What an entry counts for the pause, besides its key and value.
+const ENTRY_BYTES: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct MapCopy {
     /// The entries, and the removals since the last checksum.
-    writes: BTreeMap<String, Write>,
+    writes: SharedMap<Arc<str>, Write>,
+    /// The keys of those removals.
+    removed: Vec<Arc<str>>,
+    /// The checksum and the size of the entries.
+    checksum: Checksum,
+    bytes: usize,
     /// The writes that wait for the last one of their transaction. The size limit of a transaction bounds them.
-    held: Vec<(String, Write)>,
+    held: Vec<(Arc<str>, Write)>,
     /// The order up to which the latest load contains all writes, if that was of a table.
     floor: Option<SortKey>,
     recovery: Recovery,
+    loads_begun: u64,
     is_changed: bool,
     /// The earliest time for the next state.
     paused_until: Option<Instant>,
@@ -39,12 +56,40 @@ pub(super) struct MapCopy {
     pub(super) unreadable: Option<Refusal>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Write {
     order: SortKey,
-    value: Option<Value>,
-    /// True if it has arrived since the last load began.
-    is_recent: bool,
+    value: Option<Arc<RawValue>>,
+    /// How many loads had begun when it arrived. `None` if it has come with a load.
+    after_loads: Option<u64>,
+}
+
+/// The entries that a copy had at one instant. They share their memory with it.
+#[derive(Clone, Debug)]
+pub(super) struct Entries(SharedMap<Arc<str>, Write>);
+
+impl Entries {
+    /// Returns the value of a key, as JSON.
+    pub(super) fn get(&self, key: &str) -> Option<Arc<RawValue>> {
+        self.0.get(&key.into())?.value.clone()
+    }
+
+    /// Returns the entries as a JSON object. A value that is nested too deeply becomes `null`.
+    pub(super) fn to_value(&self) -> Value {
+        let parse =
+            |value: &RawValue| serde_json::from_str::<Value>(value.get()).unwrap_or_default();
+        self.iter().map(|(key, value)| (key, parse(value))).collect()
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&str, &RawValue)> {
+        self.0.iter().filter_map(|(key, write)| Some((&**key, write.value.as_deref()?)))
+    }
+}
+
+impl Serialize for Entries {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter())
+    }
 }
 
 /// How far a table has recovered from a gap. The writes after a gap may be only the end of a transaction.
@@ -66,15 +111,14 @@ enum Recovery {
 impl MapCopy {
     /// Reads a node's answer to a load. Returns `None` if the state is no map.
     pub(super) fn of_load(loaded: &Value) -> Option<Self> {
-        let writes = loaded.get("orders")?.as_object()?.iter().map(|(key, order)| {
-            let value = Some(loaded["state"].get(key)?.clone());
-            Some((
-                key.clone(),
-                Write { order: order.as_str()?.parse().ok()?, value, is_recent: false },
-            ))
-        });
         let floor = loaded["floor"].as_str().and_then(|floor| floor.parse().ok());
-        Some(Self { writes: writes.collect::<Option<_>>()?, floor, ..Self::default() })
+        let mut copy = Self { floor, ..Self::default() };
+        for (key, order) in loaded.get("orders")?.as_object()? {
+            let value = Some(to_raw_value(loaded["state"].get(key)?).ok()?.into());
+            let order = order.as_str()?.parse().ok()?;
+            copy.merge(key.as_str().into(), Write { order, value, after_loads: None });
+        }
+        Some(Self { is_changed: false, ..copy })
     }
 
     pub(super) fn handle_event(&mut self, event: MapEvent<'_>) {
@@ -82,10 +126,11 @@ impl MapCopy {
         if self.recovery == Recovery::AwaitsLoad || Some(order) <= self.floor {
             return;
         }
-        let value = value.map(|value| serde_json::from_str(value.get()).unwrap_or_default());
-        let write = Write { order, value, is_recent: true };
+        let key = Arc::from(key);
+        let value = value.map(|value| value.to_owned().into());
+        let write = Write { order, value, after_loads: Some(self.loads_begun) };
         if has_more {
-            self.held.push((key.into_owned(), write));
+            self.held.push((key, write));
             return;
         }
         // After a reconnect, an earlier transaction may come again. Its last write does not end the held one.
@@ -96,7 +141,7 @@ impl MapCopy {
         for (key, write) in mem::take(&mut self.held) {
             self.merge(key, write);
         }
-        self.merge(key.into_owned(), write);
+        self.merge(key, write);
     }
 
     /// Drops the held writes after a gap or a reset. A load must follow, and a table shows nothing new until then.
@@ -111,9 +156,7 @@ impl MapCopy {
         if self.recovery == Recovery::AwaitsLoad {
             self.recovery = Recovery::Loading;
         }
-        for write in self.writes.values_mut() {
-            write.is_recent = false;
-        }
+        self.loads_begun += 1;
     }
 
     pub(super) fn handle_loaded(&mut self, loaded: Self) {
@@ -122,9 +165,12 @@ impl MapCopy {
         }
         self.floor = loaded.floor;
         self.held.retain(|(_, write)| Some(write.order) > loaded.floor);
-        for (key, write) in mem::replace(&mut self.writes, loaded.writes) {
-            if write.is_recent && Some(write.order) > loaded.floor {
-                self.merge(key, write);
+        self.removed = loaded.removed;
+        self.checksum = loaded.checksum;
+        self.bytes = loaded.bytes;
+        for (key, write) in mem::replace(&mut self.writes, loaded.writes).iter() {
+            if write.after_loads == Some(self.loads_begun) && Some(write.order) > loaded.floor {
+                self.merge(Arc::clone(key), write.clone());
             }
         }
     }
@@ -136,15 +182,15 @@ impl MapCopy {
         if !self.held.is_empty() {
             return true;
         }
-        let mut own = Checksum::default();
-        for write in self.writes.values().filter(|write| write.value.is_some()) {
-            own ^= Checksum::of(write.order);
+        if u64::from(self.checksum.0) != checksum {
+            return false;
         }
-        let is_equal = u64::from(own.0) == checksum;
-        if is_equal {
-            self.writes.retain(|_, write| write.value.is_some());
+        for key in mem::take(&mut self.removed) {
+            if self.writes.get(&key).is_some_and(|write| write.value.is_none()) {
+                self.writes.remove(&key);
+            }
         }
-        is_equal
+        true
     }
 
     /// Returns when the changed entries are due to be shown, if there are any.
@@ -153,31 +199,45 @@ impl MapCopy {
             .then(|| self.paused_until.unwrap_or(now))
     }
 
-    /// Returns the entries as a JSON object, and counts them as shown.
-    pub(super) fn take_state(&mut self, now: Instant) -> Value {
-        let entries =
-            self.writes.iter().filter_map(|(key, write)| Some((key.clone(), write.value.clone()?)));
-        let entries: Map<_, _> = entries.collect();
+    /// Returns the entries, and counts them as shown.
+    pub(super) fn take_state(&mut self, now: Instant) -> Entries {
         self.is_changed = false;
-        self.paused_until = Some(now + PAUSE_PER_KEY * entries.len() as u32);
-        entries.into()
+        self.paused_until = Some(now + PAUSE_PER_BYTE * self.bytes as u32);
+        self.entries()
     }
 
-    fn merge(&mut self, key: String, write: Write) {
-        if self.is_news(&key, write.order) {
-            self.writes.insert(key, write);
-            self.is_changed = true;
+    pub(super) fn entries(&self) -> Entries {
+        Entries(self.writes.clone())
+    }
+
+    fn merge(&mut self, key: Arc<str>, write: Write) {
+        if !self.is_news(&key, write.order) {
+            return;
         }
+        let bytes_of = |value: &RawValue| ENTRY_BYTES + key.len() + value.get().len();
+        if let Some(Write { order, value: Some(value), .. }) = self.writes.get(&key) {
+            self.checksum ^= Checksum::of(*order);
+            self.bytes -= bytes_of(value);
+        }
+        if let Some(value) = &write.value {
+            self.checksum ^= Checksum::of(write.order);
+            self.bytes += bytes_of(value);
+        } else {
+            self.removed.push(Arc::clone(&key));
+        }
+        let known = self.writes.get_or_insert_with(key, || write.clone());
+        *known = write;
+        self.is_changed = true;
     }
 
-    fn is_news(&self, key: &str, order: SortKey) -> bool {
+    fn is_news(&self, key: &Arc<str>, order: SortKey) -> bool {
         self.writes.get(key).is_none_or(|known| known.order < order)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{json, value::RawValue};
+    use serde_json::json;
 
     use super::*;
     use crate::{base::clock, message::Message, proto::testing::node};
@@ -210,7 +270,7 @@ mod tests {
 
     /// Returns the state that is due, if any.
     fn shown(copy: &mut MapCopy) -> Option<Value> {
-        copy.state_due_at(clock::now()).map(|now| copy.take_state(now))
+        copy.state_due_at(clock::now()).map(|now| json!(copy.take_state(now)))
     }
 
     #[test]
@@ -245,7 +305,7 @@ mod tests {
         copy.handle_gap();
         hear(&mut copy, "after the gap", 3, Some(RawValue::TRUE));
         copy.handle_loaded(empty_table(0));
-        assert_eq!(copy.take_state(clock::now()), json!({}));
+        assert_eq!(json!(copy.entries()), json!({}));
 
         copy.begin_load();
         hear(&mut copy, "during the load", 4, Some(RawValue::TRUE));
@@ -287,7 +347,7 @@ mod tests {
         let loaded = json!({ "state": { "removed": 2, "replaced": 3 }, "orders": orders });
         copy.handle_loaded(MapCopy::of_load(&loaded).unwrap());
         hear(&mut copy, "removed", 4, Some(RawValue::TRUE));
-        assert_eq!(copy.take_state(clock::now()), json!({ "new": null, "replaced": 3 }));
+        assert_eq!(json!(copy.entries()), json!({ "new": null, "replaced": 3 }));
 
         let checksum = Checksum::of(order(3)).0 ^ Checksum::of(order(6)).0;
         assert!(!copy.try_confirm(0) && copy.try_confirm(checksum.into()));

@@ -1,7 +1,7 @@
 //! Keeps a state up to date that is a map.
 //!
-//! The [`MapCopy`] has the entries, and hands them to the state's follower as a whole. The follower shows the client's own
-//! changes, and plans the loads. Its own version stays 0.
+//! The [`MapCopy`] has the entries, and hands a snapshot of them to the state's follower. The follower shows the client's
+//! own changes, and plans the loads. Its own version stays 0.
 
 use std::{mem, pin::pin, time::Duration};
 
@@ -10,21 +10,19 @@ use futures_util::{
     future::{Fuse, FusedFuture},
 };
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 use tokio::time::sleep_until;
-use tracing::warn;
 
 use super::{
     ChannelSubscription, Inner,
-    follower::{Loaded, ReceivedChange, Revision},
-    loading::{load, parse_entries},
+    follower::{ReceivedChange, Revision},
+    loading::load,
     map_copy::MapCopy,
 };
 use crate::{
     base::clock,
     client::{errors::SubscribeError, inbox::Event},
-    message::Refusal,
     proto::wire::map_event::MapEvent,
 };
 
@@ -61,7 +59,8 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
                     map.begin_load();
                     let on_failure = |error| self.handle_failed_reload(error);
                     loading.set(
-                        load::<Value>(&self.channel, request, Duration::MAX, on_failure).fuse(),
+                        load::<IgnoredAny>(&self.channel, request, Duration::MAX, on_failure)
+                            .fuse(),
                     );
                 }
                 report(follower.revision());
@@ -124,8 +123,7 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
         let no_map =
             || SubscribeError::Refused { reason: "on this node, the state is no map".to_owned() };
         map.handle_loaded(loaded.ok_or_else(no_map)?);
-        let state = Some(self.take_state(map));
-        let loaded = ReceivedChange::Loaded(Loaded { version: 0, state, start: None });
+        let loaded = ReceivedChange::LoadedEntries(map.take_state(clock::now()));
         self.follower.lock().handle_received(loaded, clock::now());
         Ok(())
     }
@@ -141,28 +139,8 @@ impl<S: Clone + DeserializeOwned, C> Inner<S, C> {
 
     fn show_entries(&self, map: &mut MapCopy) {
         if map.state_due_at(clock::now()).is_some() {
-            let state = self.take_state(map);
+            let state = map.take_state(clock::now());
             self.follower.lock().handle_received(ReceivedChange::Entries(state), clock::now());
         }
-    }
-
-    /// Returns the state of the entries that can be read. If those make none, returns the last one.
-    fn take_state(&self, map: &mut MapCopy) -> S {
-        let (state, unreadable) = parse_entries(&map.take_state(clock::now()));
-        self.handle_unreadable(unreadable);
-        state.unwrap_or_else(|| self.follower.lock().confirmed.clone())
-    }
-
-    /// Offers the error to the application, and warns once until it has passed.
-    pub(super) fn handle_unreadable(&self, error: Option<Refusal>) {
-        let was_sound = self.follower.lock().load_error().is_none();
-        if let Some(error) = error.as_ref().filter(|_| was_sound) {
-            warn!(
-                topic = self.channel.name,
-                reason = error.reason(),
-                "cannot read an entry of a map"
-            );
-        }
-        self.follower.lock().handle_unreadable(error);
     }
 }

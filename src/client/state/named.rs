@@ -191,11 +191,25 @@ impl<S: Clone> LiveState<S> {
     ///
     /// As for [`changed`](Self::changed).
     pub fn current(&self) -> Result<S, SubscribeError> {
-        self.copy.status.borrow().clone()?;
-        if self.copy.inner.is_of_another_user() {
-            return Err(SubscribeError::Ended);
-        }
-        Ok(self.copy.inner.follower.lock().shown())
+        self.check_followed()?;
+        Ok(self.copy.inner.current().shown())
+    }
+
+    /// Returns the value of one key of a map or a table, without this client's unconfirmed changes.
+    ///
+    /// Unlike [`current`](Self::current), it does not copy the whole state.
+    ///
+    /// # Errors
+    ///
+    /// As for [`changed`](Self::changed). Also if the state is no map or table, or if the value is no `V`.
+    pub fn get<V: DeserializeOwned>(&self, key: &str) -> Result<Option<V>, SubscribeError> {
+        self.check_followed()?;
+        let refused = |reason| SubscribeError::Refused { reason };
+        let value = self.copy.inner.follower.lock().map.as_ref().map(|map| map.entries().get(key));
+        let value =
+            value.ok_or_else(|| refused("the state is no map: use `current`".to_owned()))?;
+        let value = value.map(|value| serde_json::from_str(value.get())).transpose();
+        value.map_err(|error| refused(format!("the value of {key:?} has another type: {error}")))
     }
 
     /// Returns the same as [`current`](Self::current), without an error.
@@ -203,7 +217,7 @@ impl<S: Clone> LiveState<S> {
     /// Once the user has lost the channel or given way to another, the state is empty: what `S` makes of `null`, `[]`,
     /// `{}`, `""` or `0`. A type that takes none of these keeps its last value, so prefer `current`.
     pub fn state(&self) -> S {
-        self.cleared().unwrap_or_else(|| self.copy.inner.follower.lock().shown())
+        self.cleared().unwrap_or_else(|| self.copy.inner.current().shown())
     }
 
     /// Returns the latest version, and the state that the database had then. It is emptied as [`state`](Self::state)
@@ -212,7 +226,7 @@ impl<S: Clone> LiveState<S> {
         if let Some(empty) = self.cleared() {
             return (0, empty);
         }
-        let follower = self.copy.inner.follower.lock();
+        let follower = self.copy.inner.current();
         (self.copy.inner.version_of(&follower), follower.confirmed.clone())
     }
 
@@ -222,7 +236,7 @@ impl<S: Clone> LiveState<S> {
     /// A value that is no part of an `S` is such an error too, with the code `invalid_data`, and its key in the reason.
     /// The state of a map or a table lacks that entry meanwhile, and goes on with the others.
     pub fn load_error(&self) -> Option<Refusal> {
-        self.copy.inner.follower.lock().load_error().cloned()
+        self.copy.inner.current().load_error().cloned()
     }
 
     /// Calls a handler that changes the state, and returns the new version and the answer. If `name` has a reducer, the
@@ -268,6 +282,11 @@ impl<S: Clone> LiveState<S> {
         let (committed, number) = self.channel.shared.call_within(within, commit).await?;
         let left = within.saturating_sub(clock::now() - began);
         Ok(self.wait_until_shown(committed, number, left.min(SHOWN_WITHIN)).await)
+    }
+
+    fn check_followed(&self) -> Result<(), SubscribeError> {
+        self.copy.status.borrow().clone()?;
+        if self.copy.inner.is_of_another_user() { Err(SubscribeError::Ended) } else { Ok(()) }
     }
 
     /// Returns an empty state if the user has lost access or has changed, and if `S` has an empty value.

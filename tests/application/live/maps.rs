@@ -363,6 +363,45 @@ fn a_value_that_a_client_cannot_read_is_an_error_that_names_its_key_and_passes()
 }
 
 #[test]
+fn a_client_parses_a_whole_map_only_when_the_application_reads_it() {
+    static PARSED: AtomicU32 = AtomicU32::new(0);
+
+    #[derive(Clone, Debug, PartialEq, serde::Deserialize)]
+    #[serde(from = "u32")]
+    struct Counted(u32);
+
+    impl From<u32> for Counted {
+        fn from(value: u32) -> Self {
+            PARSED.fetch_add(1, Relaxed);
+            Self(value)
+        }
+    }
+
+    let cluster = builder().start().unwrap();
+    cluster.run(async {
+        let map = cluster.topic(0, "/map/a").unwrap().map::<u32>();
+        map.set("gone", &0).await.unwrap();
+        let client = cluster.connect(1, "/live").await.unwrap();
+        let mut state = client.shared_state::<BTreeMap<String, Counted>>("/map/a").await.unwrap();
+        assert_eq!(state.get("gone").unwrap(), Some(0));
+        map.remove("gone").await.unwrap();
+        for key in 0..20 {
+            map.set(key, &key).await.unwrap();
+            while state.get(&key.to_string()).unwrap() != Some(key) {
+                state.changed().await.unwrap();
+            }
+        }
+        assert_eq!(state.get::<u32>("gone").unwrap(), None);
+        assert!(state.get::<String>("7").unwrap_err().to_string().contains("another type"));
+        assert_eq!(PARSED.load(Relaxed), 1);
+
+        assert_eq!(state.current().unwrap()["7"], Counted(7));
+        assert_eq!(state.confirmed().1.len(), 20);
+        assert_eq!(PARSED.load(Relaxed), 21);
+    });
+}
+
+#[test]
 fn the_version_of_a_map_rises_with_its_changes() {
     let cluster = builder().start().unwrap();
     cluster.run(async {
