@@ -189,7 +189,10 @@ impl Hub {
                 is_delivered
             });
             if !withheld.is_empty() {
-                self.with(|core, _| core.note_withheld(session, withheld));
+                self.with(|core, _| {
+                    core.note_withheld(session, withheld);
+                    core.note_filtered(key, batch.entries.last().map(|entry| entry.id()));
+                });
             }
         }
     }

@@ -5,19 +5,33 @@
 //! a mark is piggybacked on the last messages that are expected before its deadline. The estimate
 //! assumes that the interval between messages stays the same.
 
-use std::time::{Duration, Instant};
+use std::{
+    mem,
+    time::{Duration, Instant},
+};
 
-use super::Feed;
+use super::{Feed, encoding::dialect::POSTMAN_MARK_WITHIN};
 use crate::{
     base::clock,
     id::TopicName,
-    proto::{Backoff, Mark, Position},
+    proto::{Backoff, Batch, Mark, Position},
 };
 
 /// The pauses before a mark is repeated.
 const REMINDERS: Backoff = Backoff::from_millis(2_000, 25_000);
 
 const HURRIED_MARGIN: Duration = Duration::from_millis(6);
+
+/// The maximum delay of a mark for a client with delayed confirmation, while nobody waits for its acknowledgement.
+const DELAYED_MARK_WITHIN: Duration = Duration::from_secs(6);
+
+/// After how many bytes a client with delayed confirmation is asked to confirm promptly. So a reconnect resends little
+/// more than this.
+const MAX_UNMARKED_BYTES: usize = 16 << 10;
+
+/// How long a client with delayed confirmation confirms promptly after a reconnect. Otherwise resent messages would
+/// fill up a connection that keeps breaking.
+const PROMPT_AFTER_RESUME: Duration = Duration::from_secs(30);
 
 /// When the next mark is due.
 #[derive(Debug)]
@@ -29,6 +43,9 @@ pub(super) struct MarkTimer {
     /// The deadline of the oldest message that no mark covers yet.
     due: Option<Instant>,
     is_hurried: bool,
+    unmarked_bytes: usize,
+    /// From when on the client may confirm late, if it is one that does.
+    patient_from: Option<Instant>,
 }
 
 impl MarkTimer {
@@ -39,7 +56,16 @@ impl MarkTimer {
             last_write_at: now.checked_sub(within).unwrap_or(now),
             due: None,
             is_hurried: false,
+            unmarked_bytes: 0,
+            patient_from: None,
         }
+    }
+
+    /// Creates the schedule for a client that confirms late, and lets the core know of that.
+    pub(super) fn patient(feed: &Feed, now: Instant) -> Self {
+        feed.hub().with(|core, _| core.allow_delayed_confirmation(feed.key()));
+        let from = if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now };
+        Self { patient_from: Some(from), ..Self::new(DELAYED_MARK_WITHIN, now) }
     }
 
     /// Returns the earliest time at which written messages should carry a mark, which asks the client to confirm them.
@@ -64,10 +90,15 @@ impl MarkTimer {
         self.due
     }
 
-    /// Records that messages were written, which no mark covers yet.
-    pub(super) fn handle_messages(&mut self, now: Instant) {
+    /// Records that messages of so many `bytes` were written, which no mark covers yet.
+    pub(super) fn handle_messages(&mut self, bytes: usize, now: Instant) {
         self.last_write_at = now;
         self.due.get_or_insert_with(|| now + self.within);
+        self.unmarked_bytes = self.unmarked_bytes.saturating_add(bytes);
+        let is_much = self.unmarked_bytes > MAX_UNMARKED_BYTES;
+        if self.patient_from.is_some_and(|from| is_much || now < from) {
+            self.hurry(POSTMAN_MARK_WITHIN, now);
+        }
     }
 
     /// Brings the next mark forward. It is due `within` from now at the latest.
@@ -80,13 +111,22 @@ impl MarkTimer {
     pub(super) fn handle_mark(&mut self) {
         self.due = None;
         self.is_hurried = false;
+        self.unmarked_bytes = 0;
     }
 }
 
-/// Repeats the open mark for a client that confirms in posts. A post may reach a former owner of the session, which
-/// ignores it. No further mark is made until the open one is confirmed.
+/// The marks of a client that confirms in posts.
+///
+/// A post may reach a former owner of the session, which ignores it. So the open mark is repeated. No further mark is
+/// made until the open one is confirmed.
 #[derive(Debug, Default)]
-pub(super) struct Reminder(Option<OpenMark>);
+pub(super) struct PostedMarks {
+    /// Set if the client confirms late. Any other client gets a mark as soon as none is open.
+    timer: Option<MarkTimer>,
+    /// True if the timer has asked for a mark that was not made yet.
+    is_wanted: bool,
+    open: Option<OpenMark>,
+}
 
 #[derive(Debug)]
 struct OpenMark {
@@ -96,7 +136,29 @@ struct OpenMark {
     repeats: u32,
 }
 
-impl Reminder {
+impl PostedMarks {
+    pub(super) fn new(feed: &Feed, is_patient: bool) -> Self {
+        Self {
+            timer: is_patient.then(|| MarkTimer::patient(feed, clock::now())),
+            ..Self::default()
+        }
+    }
+
+    /// Records a batch that is about to be written, and takes its request to hurry.
+    pub(super) fn handle_batch(&mut self, batch: &mut Batch, now: Instant) {
+        let Some(timer) = &mut self.timer else { return };
+        self.is_wanted |= mem::take(&mut batch.hurry);
+        if !batch.entries.is_empty() {
+            let may_piggyback = now >= timer.earliest_piggyback_at();
+            timer.handle_messages(
+                batch.entries.iter().map(|entry| entry.message().len()).sum(),
+                now,
+            );
+            // A mark on its own would cost a further poll.
+            self.is_wanted |= may_piggyback || timer.is_hurried;
+        }
+    }
+
     /// Returns the mark (a request to confirm what was sent) that the client should get now, if any. A new mark comes
     /// with its position in `topic`. Otherwise an unconfirmed mark is repeated when its reminder is due. A repeated
     /// mark has no position, because the client may have a later one.
@@ -105,12 +167,22 @@ impl Reminder {
         feed: &Feed,
         topic: &TopicName,
     ) -> Option<(Mark, Option<Position>)> {
-        if let Some((mark, position)) = feed.mark(Some(topic)) {
+        let now = clock::now();
+        if let Some(timer) = &mut self.timer
+            && (self.is_wanted || timer.due().is_some_and(|due| due <= now))
+        {
+            timer.handle_mark();
+            self.is_wanted = true;
+        }
+        if (self.is_wanted || self.timer.is_none())
+            && let Some((mark, position)) = feed.mark(Some(topic))
+        {
+            self.is_wanted = false;
             let repeats = 0;
             self.plan(mark, repeats);
             return Some((mark, position));
         }
-        let OpenMark { mark, repeats, .. } = self.0.take_if(|open| open.due <= clock::now())?;
+        let OpenMark { mark, repeats, .. } = self.open.take_if(|open| open.due <= now)?;
         if !feed.hub().read(|core| core.is_unconfirmed(feed.key(), mark)) {
             return None;
         }
@@ -118,13 +190,18 @@ impl Reminder {
         Some((mark, None))
     }
 
-    /// Returns when [`ask`](Self::ask) may repeat a mark.
+    /// Returns when [`ask`](Self::ask) should make a mark for the messages that have none yet.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.0.as_ref().map(|open| open.due)
+        self.timer.as_ref()?.due()
+    }
+
+    /// Returns when [`ask`](Self::ask) may repeat a mark.
+    pub(super) fn repeat_due(&self) -> Option<Instant> {
+        self.open.as_ref().map(|open| open.due)
     }
 
     fn plan(&mut self, mark: Mark, repeats: u32) {
-        self.0 = Some(OpenMark { mark, due: clock::now() + REMINDERS.pause(repeats), repeats });
+        self.open = Some(OpenMark { mark, due: clock::now() + REMINDERS.pause(repeats), repeats });
     }
 }
 
@@ -150,7 +227,7 @@ mod tests {
                 alone += 1;
             }
             let is_due = now >= mark_timer.earliest_piggyback_at();
-            mark_timer.handle_messages(now);
+            mark_timer.handle_messages(100, now);
             if is_due {
                 mark_timer.handle_mark();
                 together += 1;

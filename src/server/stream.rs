@@ -22,7 +22,7 @@ use super::{
     ClientVersion, Feed, Greeting, Negotiation,
     encoding::dialect::Dialect,
     feed::{BUDGET, TimedMark},
-    mark_timer::Reminder,
+    mark_timer::PostedMarks,
     request::negotiation::AskedHeartbeat,
     signals::ResettableTimer,
 };
@@ -71,7 +71,7 @@ pub(super) struct Stream {
     /// `None` unless the client answers heartbeats.
     answers: Option<HeartbeatAnswers>,
     mark: TimedMark,
-    reminder: Reminder,
+    posted_marks: PostedMarks,
     /// True if a piece was returned that may not be written yet.
     has_unwritten_piece: bool,
     timer: ResettableTimer,
@@ -127,6 +127,7 @@ impl Stream {
             "streaming response attached to its session"
         );
         Self {
+            posted_marks: PostedMarks::new(&feed, dialect.is_patient),
             feed,
             has_ids: reads_sse_fields && !dialect.is_postman(),
             dialect,
@@ -140,7 +141,6 @@ impl Stream {
             heartbeat_at,
             answers,
             mark: TimedMark::new(TimedMark::LOSS_TIMEOUT),
-            reminder: Reminder::default(),
             has_unwritten_piece: false,
             timer: ResettableTimer::new(heartbeat_at),
             is_over: false,
@@ -189,6 +189,7 @@ impl Stream {
     /// large, or all that there is to send: it is queued in `queued_pieces`, and its bytes stay shared with other
     /// readers.
     fn encode(&mut self, batch: &mut Batch, now: Instant) -> Bytes {
+        self.posted_marks.handle_batch(batch, now);
         let has_ids = self.has_ids;
         let mut ids =
             if has_ids { self.feed.tokens(&self.path, &batch.entries) } else { Vec::new() };
@@ -227,21 +228,22 @@ impl Stream {
         piece.freeze()
     }
 
-    /// Returns a request to confirm everything that was sent, for a client that speaks postman. Returns `None` while an
-    /// earlier request is open, unless it is time to repeat that. The client confirms by a post, which wakes this
-    /// stream.
+    /// Returns a request to confirm everything that was sent, for a client that speaks postman. Returns `None` if none is
+    /// due. The client confirms by a post, which wakes this stream.
     fn confirmation_request(&mut self) -> Option<Bytes> {
         let topic = self.dialect.mark_topic()?;
-        let (mark, position) = self.reminder.ask(&self.feed, topic)?;
+        let (mark, position) = self.posted_marks.ask(&self.feed, topic)?;
         Some(self.dialect.mark(mark, position.as_ref()))
     }
 
     /// Waits for the next timer. Acknowledges written messages whose timeout has passed (`mark`). Returns the heartbeat
     /// when that is due. Returns empty bytes if a stream without heartbeats ends for its silence, or if it is time to
-    /// remind the client to confirm.
+    /// ask the client to confirm.
     fn poll_timer(&mut self, cx: &mut Context<'_>) -> Poll<Bytes> {
         loop {
-            let marks = self.mark.due().into_iter().chain(self.reminder.due());
+            let ask_at =
+                self.posted_marks.due().into_iter().chain(self.posted_marks.repeat_due()).min();
+            let marks = self.mark.due().into_iter().chain(ask_at);
             let due = marks.fold(self.heartbeat_at, Instant::min);
             if self.timer.due() > due || self.timer.due() <= clock::now() {
                 self.timer.set(due);
@@ -255,7 +257,7 @@ impl Stream {
                 self.is_over = self.heartbeat.is_none() || self.has_client_vanished(now);
                 return Poll::Ready(self.heartbeat.clone().unwrap_or_default());
             }
-            if self.reminder.due().is_some_and(|due| due <= now) {
+            if ask_at.is_some_and(|due| due <= now) {
                 return Poll::Ready(Bytes::new());
             }
         }

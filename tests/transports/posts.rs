@@ -285,6 +285,68 @@ async fn a_poll_is_answered_while_a_mark_is_unconfirmed() {
     within(TIMEOUT, "the message is confirmed", two_is_out.settled()).await;
 }
 
+const PATIENT: &str = "&X-Exosphere-Patient=2";
+
+#[tokio::test]
+async fn a_patient_stream_confirms_on_demand_and_by_its_last_message_in_time() {
+    let two = Two::start("patient-stream").await;
+    let [a, b] = two.http;
+    let topic = two.nodes[0].topic(ROOM).unwrap();
+    let mut reader = Reader::open(a, PATIENT).await;
+    let name = reader.name();
+    agree_on_owner(&two.nodes, reader.hello["session"].as_str().unwrap()).await;
+    until("the client has joined", || topic.members().len() == 1).await;
+    topic.publish("first").await.unwrap();
+    assert_eq!(reader.next().await["message"], "first");
+    confirm(b, &name, &reader.next().await).await;
+
+    let mut sent = Vec::new();
+    for _ in 0..5 {
+        let receipt = topic.publish("unmarked").await.unwrap();
+        let frame = reader.next().await;
+        assert_eq!(frame["message"], "unmarked");
+        sent.push((format!("&X-Exosphere-Had={}{name}", frame["id"].as_str().unwrap()), receipt));
+    }
+    assert_eq!(say(b, &sent[3].0, "").await.status, 200);
+    assert!(timeout(QUIET, sent[4].1.settled()).await.is_err(), "the client lacks the last one");
+    let mark =
+        within(Duration::from_secs(3), "the receipt hurries the client", reader.next()).await;
+    assert!(mark["mark"].is_number());
+    assert_eq!(say(b, &sent[4].0, "").await.status, 200);
+    within(TIMEOUT, "the last message confirms all", sent[4].1.settled()).await;
+}
+
+#[tokio::test]
+async fn a_patient_poll_gets_one_mark_for_many_messages_in_time() {
+    let two = Two::start("patient-polls").await;
+    let [a, b] = two.http;
+    let topic = two.nodes[0].topic(ROOM).unwrap();
+    let hello = poll(a, PATIENT).await.remove(0);
+    let name = name(&hello);
+    let next = async |number: u32| poll(a, &format!("{PATIENT}{name}.{number}")).await;
+    agree_on_owner(&two.nodes, hello["session"].as_str().unwrap()).await;
+    until("the client has joined", || topic.members().len() == 1).await;
+    topic.publish("first").await.unwrap();
+    confirm(b, &name, &next(1).await[1]).await;
+    for number in 2..6 {
+        topic.publish("unmarked").await.unwrap();
+        assert_eq!(next(number).await.len(), 1);
+    }
+    let alone = within(Duration::from_secs(10), "the open poll gets a mark", next(6)).await;
+    assert_eq!(alone[0]["mark"], 2);
+
+    // A receipt wants a further mark while that one is open. The poll must wait, and count no answer.
+    let receipt = topic.publish("awaited").await.unwrap();
+    assert_eq!(next(7).await.len(), 1);
+    let confirm_late = async {
+        assert!(timeout(QUIET, receipt.settled()).await.is_err());
+        confirm(b, &name, &alone[0]).await;
+    };
+    assert_eq!(tokio::join!(next(8), confirm_late).0[0]["mark"], 3);
+    topic.publish("last").await.unwrap();
+    assert_eq!(next(9).await[0]["message"], "last");
+}
+
 #[tokio::test]
 async fn an_invalid_post_is_refused_and_an_excess_push_gets_retry_after() {
     let two = Two::start("refused").await;

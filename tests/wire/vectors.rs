@@ -175,6 +175,7 @@ fn link_values() -> Vec<(&'static str, Frame)> {
         ("released", Frame::Released(released())),
         ("post", Frame::Post { number: 5, post: post() }),
         ("post-confirm", Frame::Post { number: 6, post: confirmation() }),
+        ("post-had", Frame::Post { number: 6, post: last_message() }),
         ("post-done", Frame::Post { number: 7, post: Post::done(session(1)) }),
         ("posted", Frame::Posted { number: 5, posted: Posted::Stored(vec![stored()]) }),
         ("posted-later", Frame::Posted { number: 6, posted: Posted::Later }),
@@ -194,6 +195,12 @@ fn post() -> Post {
 
 fn confirmation() -> Post {
     Post::new(session(1), Some((0x5e1e5, Mark::new(3))), Vec::new())
+}
+
+fn last_message() -> Post {
+    let mut post = Post::new(session(1), Some((0x5e1e5, Mark::default())), Vec::new());
+    post.had = "0000000000000009-17".parse().ok();
+    post
 }
 
 /// Deserializes an acknowledgement, because there is no other way to make one.

@@ -33,6 +33,25 @@ impl Core {
         }
     }
 
+    /// Acknowledges all that an attachment's client was given, if `had` is the last of those messages.
+    pub(super) fn acknowledge_up_to(&mut self, key: AttachmentKey, had: MessageId) {
+        let Some(attachment) = self.attachments.get(key) else { return };
+        if attachment.last_given.id != Some(had) {
+            return;
+        }
+        self.acknowledge(key, attachment.last_mark());
+        if let Some(mark) = self.mark(key) {
+            self.acknowledge(key, mark);
+        }
+    }
+
+    /// Records what filters have left of the last batch of an attachment: `last` is its last message now.
+    pub(crate) fn note_filtered(&mut self, key: AttachmentKey, last: Option<MessageId>) {
+        if let Some(attachment) = self.attachments.get_mut(key) {
+            attachment.last_given.handle_filtered(last);
+        }
+    }
+
     /// Starts a watch that reports when a message is settled: all recipients have acknowledged it, or it was dropped.
     /// Returns the key of the watch. For the first such watch in a topic, all nodes are told to ask the topic's clients
     /// for prompt confirmations.

@@ -44,6 +44,9 @@ impl Core {
         if self.is_slow_consumer(key) || awaits_last_owner(self.session_of(key)?) {
             return None;
         }
+        if self.attachments.get(key)?.may_post_last_message() {
+            return None; // The core must then know which message that is.
+        }
         let log = &self.replica.topics().try_get(live.topic)?.log;
         live.has_delaying_reader |= self.attachments.get(key)?.is_patient();
         self.attachments.lend(key, log, live, waiter)

@@ -89,6 +89,9 @@ impl Core {
     fn accept_post(&mut self, poster: Poster, post: Post, now: Instant) {
         if post.is_done {
             // The attachment may be gone already, as it ended with the client's connection.
+            if let Some(attachment) = self.attachment_of(post.session) {
+                self.apply_post_confirmation(attachment, &post);
+            }
             self.close_for_client(post.session, now);
             return self.posts.answer(poster, Posted::Stored(Vec::new()), &mut self.peers);
         }
@@ -141,6 +144,9 @@ impl Core {
             match &post.partial {
                 Some(partial) => self.acknowledge_partly(key, partial),
                 None => self.acknowledge(key, mark),
+            }
+            if let Some(had) = post.had {
+                self.acknowledge_up_to(key, had);
             }
             self.attachments.wake(key); // It may have another mark to be confirmed.
         }

@@ -72,6 +72,11 @@ impl Core {
                 self.read_outcomes(key, batch);
             }
             batch.hurry = self.take_confirmation_request(key, batch);
+            if let Some(attachment) = self.attachments.get_mut(key)
+                && attachment.series.is_some()
+            {
+                attachment.last_given.handle_batch(batch);
+            }
             if !skipped.is_empty() {
                 self.handle_acknowledged(session, skipped);
             }

@@ -1,7 +1,7 @@
 //! A post as clients and nodes send it, and its result.
 
 use crate::{
-    id::{PushKey, SessionId},
+    id::{MessageId, PushKey, SessionId},
     message::Message,
     proto::{Mark, PartialConfirmation, StoredPush},
 };
@@ -18,6 +18,8 @@ pub struct Post {
     pub confirmed: Option<(u64, Mark)>,
     /// A confirmation that leaves topics out. The mark in `confirmed` is 0 then.
     pub(crate) partial: Option<Box<PartialConfirmation>>,
+    /// The last message that the client has in the series of `confirmed`. It confirms all, if no other has followed.
+    pub had: Option<MessageId>,
     /// Messages that must not be lost, in the order in which the handler receives them.
     pub pushes: Vec<(PushKey, Message)>,
     /// True if the client is done: its session ends once the handler has received all pushes.
@@ -42,7 +44,15 @@ impl Post {
         mut pushes: Vec<(PushKey, Message)>,
     ) -> Self {
         pushes.truncate(Self::MAX_PUSHES);
-        Self { session, confirmed, partial: None, pushes, is_done: false, has_unique_keys: false }
+        Self {
+            session,
+            confirmed,
+            partial: None,
+            had: None,
+            pushes,
+            is_done: false,
+            has_unique_keys: false,
+        }
     }
 
     /// Creates a post that ends `session`.
@@ -51,6 +61,7 @@ impl Post {
             session,
             confirmed: None,
             partial: None,
+            had: None,
             pushes: Vec::new(),
             is_done: true,
             has_unique_keys: false,

@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 use self::reader::{ReadPermission, Reader};
 use super::{
     batch::{Batch, Budget, Gap, Mark},
-    confirmation::{OwedMarks, PartialConfirmation},
+    confirmation::{LastGiven, OwedMarks, PartialConfirmation},
     grants::{Grants, Scope, Standing},
     live_topic::LentReader,
     log_reader::LogReader,
@@ -114,6 +114,8 @@ pub(in crate::proto) struct Attachment {
     /// The id that the client's posts must carry to confirm this attachment's marks. Set only if the client
     /// confirms marks in separate posts.
     pub(in crate::proto) series: Option<u64>,
+    /// Kept only with a `series`.
+    pub(in crate::proto) last_given: LastGiven,
     /// The position at which the session begins to read a topic that it has not joined yet, as its
     /// client requested.
     pub(in crate::proto) resumes: Option<Box<(TopicName, Position)>>,
@@ -168,6 +170,7 @@ impl Attachment {
             disconnects_gracefully: false,
             parting: None,
             series: None,
+            last_given: LastGiven::default(),
             resumes: None,
             gaps_before_start: Vec::new(),
         }
@@ -469,6 +472,11 @@ impl Attachment {
     /// Returns whether the client may delay its confirmations now.
     pub(in crate::proto) fn is_patient(&self) -> bool {
         self.confirmation_mode == ConfirmationMode::Delayed
+    }
+
+    /// Returns whether the client may confirm by naming its last message in a post.
+    pub(in crate::proto) fn may_post_last_message(&self) -> bool {
+        self.series.is_some() && self.confirmation_mode != ConfirmationMode::Prompt
     }
 
     pub(in crate::proto) fn is_leaving_any(&self) -> bool {

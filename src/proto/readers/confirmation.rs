@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::TopicName,
-    proto::{Mark, Position},
+    id::{MessageId, TopicName},
+    proto::{Batch, Mark, Position},
 };
 
 /// What a client has consumed, and which topics it cannot take now. It replaces all earlier ones of its connection.
@@ -72,6 +72,26 @@ impl OwedMarks {
 
     pub(super) const fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+}
+
+/// The last message that a client was given, unless a gap has followed it. A client that has it has all.
+#[derive(Debug, Default)]
+pub(in crate::proto) struct LastGiven {
+    pub(in crate::proto) id: Option<MessageId>,
+    /// What `id` is if filters withhold all messages of the last batch.
+    without_batch: Option<MessageId>,
+}
+
+impl LastGiven {
+    pub(in crate::proto) fn handle_batch(&mut self, batch: &Batch) {
+        self.without_batch = self.id.filter(|_| batch.gaps.is_empty());
+        self.handle_filtered(batch.entries.last().map(|entry| entry.id()));
+    }
+
+    /// Records the last message of the last batch that the client really gets.
+    pub(in crate::proto) fn handle_filtered(&mut self, last: Option<MessageId>) {
+        self.id = last.or(self.without_batch);
     }
 }
 

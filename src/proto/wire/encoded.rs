@@ -91,10 +91,11 @@ impl Encoded {
         };
         let head = Head::new(kind::POST).array(&(number, post.session, confirmed, post.is_done));
         let head = head.array(&pushes);
-        let head = match &post.partial {
-            Some(partial) => head.array(&(post.has_unique_keys,)).array(partial),
-            None if post.has_unique_keys => head.array(&(true,)),
-            None => head,
+        let head = match (&post.partial, post.had) {
+            (partial, Some(had)) => head.array(&(post.has_unique_keys,)).array(partial).array(&had),
+            (Some(partial), None) => head.array(&(post.has_unique_keys,)).array(partial),
+            (None, None) if post.has_unique_keys => head.array(&(true,)),
+            (None, None) => head,
         };
         head.payload(payload)
     }

@@ -194,11 +194,13 @@ impl Frame {
                 let pushes = read_pushes(header, payload)?;
                 let (has_unique_keys,) = header.read_optional().unwrap_or_default();
                 let partial = header
-                    .read_optional()
+                    .read_optional::<Option<_>>()
+                    .flatten()
                     .filter(PartialConfirmation::is_within_limits)
                     .map(Box::new);
+                let had = header.read_optional();
                 let post = Post::new(session, confirmed, pushes);
-                Self::Post { number, post: Post { partial, is_done, has_unique_keys, ..post } }
+                Self::Post { number, post: Post { partial, had, is_done, has_unique_keys, ..post } }
             }
             kind::POSTED => {
                 let (number, stored) = header.read::<(_, Option<_>)>()?;

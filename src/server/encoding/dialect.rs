@@ -80,8 +80,7 @@ pub(in crate::server) enum Decoded {
 
 impl Dialect {
     /// Chooses how messages are encoded for a client that connects to `path`, from the options in its request.
-    /// `postman` is exosphere's own client protocol. Its options `closes`, `patient` and `parts` apply only to
-    /// WebSockets.
+    /// `postman` is exosphere's own client protocol. Its options `closes` and `parts` apply only to WebSockets.
     pub(in crate::server) fn new(negotiation: &Negotiation, path: &TopicName) -> Self {
         let is_socket = negotiation.uses(Transport::WebSocket);
         // Polls of a postman client are answered in the event stream format.
@@ -96,7 +95,7 @@ impl Dialect {
             protocol: negotiation.protocol,
             postman: negotiation.postman.then(|| path.clone()),
             announces_close: negotiation.postman && is_socket && negotiation.closes,
-            is_patient: negotiation.postman && is_socket && negotiation.is_patient,
+            is_patient: negotiation.postman && negotiation.is_patient,
             wants_parts: negotiation.postman
                 && is_socket
                 && negotiation.parts
@@ -119,10 +118,9 @@ impl Dialect {
         self.postman.as_ref()
     }
 
-    /// Returns the maximum delay between a message and the mark that asks the client to confirm it.
+    /// Returns the maximum delay between a message and the mark that asks an impatient client to confirm it.
     pub(in crate::server) fn marks_within(&self) -> Duration {
         match self.postman {
-            Some(_) if self.is_patient => DELAYED_MARK_WITHIN,
             Some(_) => POSTMAN_MARK_WITHIN,
             None => MARK_WITHIN,
         }
@@ -425,9 +423,6 @@ const MARK_WITHIN: Duration = Duration::from_millis(750);
 /// The maximum delay of a mark for a postman client. It is short, because the client's application
 /// acknowledges, and others may be waiting for that.
 pub(in crate::server) const POSTMAN_MARK_WITHIN: Duration = Duration::from_millis(50);
-
-/// The maximum delay of a mark for a client with delayed confirmation, while nobody waits for its acknowledgement.
-const DELAYED_MARK_WITHIN: Duration = Duration::from_secs(6);
 
 #[cfg(test)]
 mod tests {

@@ -67,6 +67,8 @@ pub(in crate::server) struct LongPoll {
     etag: Etag,
     /// The client's position after the answer.
     token: Option<String>,
+    /// When the poll is answered at the latest.
+    ends_at: Instant,
     timer: ResettableTimer,
     /// When the presence update that is held back with `hello` is sent.
     presence_due: Instant,
@@ -114,6 +116,9 @@ impl LongPoll {
         let feed = poller.feed();
         let greeting = dialect.greeting(greeting, feed.session());
         let hello = if number.is_first() { dialect.hello(feed, negotiation) } else { None };
+        if number.is_first() && dialect.is_patient {
+            poller.allow_delayed_confirmation();
+        }
         poller.carry_pause_over(number, &negotiation.paused);
         // Two messages without framing would be read as one. And a client from 5.0 on that may be
         // waiting for a handshake would mistake two messages in one answer for the handshake.
@@ -137,6 +142,7 @@ impl LongPoll {
         feed.hub().counters().park();
         // A client whose session was replaced gets nothing until it has subscribed again.
         let sends_hello_at_once = negotiation.series.is_none() || !feed.attached().resumed;
+        let ends_at = clock::now() + timeout;
         Self {
             poller,
             number,
@@ -155,7 +161,8 @@ impl LongPoll {
                 && !negotiation.postman,
             etag: Etag::Omitted,
             token: None,
-            timer: ResettableTimer::new(clock::now() + timeout),
+            ends_at,
+            timer: ResettableTimer::new(ends_at),
             presence_due: clock::now() + timeout.min(PRESENCE_DELAY),
             progress: Progress::Parked,
         }
@@ -227,7 +234,7 @@ impl LongPoll {
 
     /// Answers the poll within this time, even if there is nothing to send.
     pub(in crate::server) fn end_within(&mut self, time: Duration) {
-        self.timer.set(self.timer.due().min(clock::now() + time));
+        self.ends_at = self.ends_at.min(clock::now() + time);
     }
 
     /// Returns true if nothing follows the pieces that were returned so far.
@@ -275,7 +282,7 @@ impl LongPoll {
                 {
                     self.poller.uncount_answer();
                     self.hello = Some(self.encode(Some(batch), no_request));
-                    self.timer.set(self.timer.due().min(self.presence_due));
+                    self.ends_at = self.ends_at.min(self.presence_due);
                     continue;
                 }
                 Poll::Ready(Polled::Some(batch, confirmation_request)) => {
@@ -295,7 +302,15 @@ impl LongPoll {
                 }
                 Poll::Ready(Polled::Ended(close)) => self.dialect.closed(&close).ok_or(close)?,
                 Poll::Pending => {
+                    let due =
+                        self.poller.mark_due().map_or(self.ends_at, |due| due.min(self.ends_at));
+                    if self.timer.due() != due {
+                        self.timer.set(due);
+                    }
                     ready!(self.timer.poll(cx));
+                    if due < self.ends_at {
+                        continue;
+                    }
                     self.hello_or_idle_answer()
                 }
             };

@@ -35,7 +35,7 @@ use crate::{
     base::{Tasks, clock},
     id::{SessionId, TopicName},
     proto::{Bookmark, Budget, Close, CloseCode, Detachment, Mark, Position},
-    server::{Feed, feed::PooledBatch, mark_timer::Reminder, request::received::TIME_PER_BYTE},
+    server::{Feed, feed::PooledBatch, mark_timer::PostedMarks, request::received::TIME_PER_BYTE},
 };
 
 /// How long a client may take from the end of an answer to its next poll. After that, its connection counts as lost.
@@ -68,8 +68,8 @@ struct PollerState {
     download_time: Duration,
     /// The answer to the last poll.
     last_answer: LastAnswer,
-    /// The mark that the client of a series must confirm. The next poll repeats it, if that is due.
-    reminder: Reminder,
+    /// The marks that the client of a series must confirm. The next poll repeats one, if that is due.
+    marks: PostedMarks,
     /// True if the client has dropped a poll, so that the session is detached, or if a poll has returned the session's
     /// end.
     is_dropped: bool,
@@ -148,10 +148,21 @@ impl Poller {
             away_since: Some(clock::now()),
             download_time: Duration::ZERO,
             last_answer: LastAnswer::default(),
-            reminder: Reminder::default(),
+            marks: PostedMarks::default(),
             is_dropped: false,
         };
         Self { feed, path, watches_connection, attached_at, state: Mutex::new(state) }
+    }
+
+    /// Lets the client of a series confirm late.
+    pub(in crate::server) fn allow_delayed_confirmation(&self) {
+        let is_patient = self.feed.series.is_some();
+        self.state.lock().marks = PostedMarks::new(&self.feed, is_patient);
+    }
+
+    /// Returns when an open poll should be answered with a mark, because no further message has come to carry it.
+    pub(super) fn mark_due(&self) -> Option<Instant> {
+        self.state.lock().marks.due()
     }
 
     pub(in crate::server) fn path(&self) -> &TopicName {
@@ -320,7 +331,16 @@ impl Poller {
         }
         state.parked_waker = None;
         let batch = match self.feed.poll_without_mark(budget, cx) {
-            Poll::Ready(Ok((batch, _))) => Some(batch),
+            Poll::Ready(Ok((mut batch, now))) => {
+                let was_hurried = batch.hurry;
+                state.marks.handle_batch(&mut batch, now);
+                // A batch that has only asked for a mark is no answer.
+                let is_answer = !was_hurried || !batch.is_empty();
+                if !is_answer && batch.more {
+                    cx.waker().wake_by_ref();
+                }
+                is_answer.then_some(batch)
+            }
             Poll::Ready(Err(close)) => {
                 state.is_dropped = true;
                 return Poll::Ready(Polled::Ended(close));
@@ -328,7 +348,7 @@ impl Poller {
             Poll::Pending => None,
         };
         let confirmation_request =
-            self.feed.series.and_then(|_| state.reminder.ask(&self.feed, &self.path));
+            self.feed.series.and_then(|_| state.marks.ask(&self.feed, &self.path));
         if batch.is_none() && confirmation_request.is_none() {
             state.parked_waker = Some(cx.waker().clone());
             return Poll::Pending;

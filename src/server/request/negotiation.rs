@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     hub::connection::{Connection, Evidence, Transport},
-    id::{SessionId, TopicName},
+    id::{MessageId, SessionId, TopicName},
     proto::{ClientLocation, Holder, Position, wire::postman},
     server::{ClientVersion, Framing, Parameters, poll::poller::Series, websocket::bearer},
 };
@@ -40,9 +40,11 @@ pub(crate) struct Negotiation {
     pub(crate) answers_heartbeats: bool,
     /// True if a postman client wants long frames of its WebSocket in parts.
     pub(crate) parts: bool,
-    /// True if a postman client wants to confirm messages and answers late, so that its WebSocket carries fewer marks.
+    /// True if a postman client wants to confirm messages and answers late, so that it gets fewer marks.
     /// Before it leaves, it names the last one that it has.
     pub(crate) is_patient: bool,
+    /// That last message, if the client has no WebSocket.
+    pub(crate) had: Option<MessageId>,
     /// Where a postman client is, if it wants to know the nodes. The caller sets this.
     pub(crate) location: Option<ClientLocation>,
     /// The people for whom the client requests presence updates, in the topic of its path.
@@ -111,6 +113,7 @@ impl Negotiation {
             answers_heartbeats: parameters.has(name::ALIVE),
             parts: parameters.has(name::PARTS),
             is_patient: parameters.get(name::PATIENT, 1).as_deref() == Some("2"),
+            had: parameters.get(name::HAD, 64).and_then(|id| id.parse().ok()),
             location: None,
             presence: match parameters.get(name::PRESENCE, PresenceSelection::MAX_BYTES) {
                 None if parameters.has(name::PRESENCE) => PresenceSelection::Invalid,
@@ -347,6 +350,7 @@ pub(crate) mod name {
     pub(crate) const HEARTBEAT: &str = "x-heartbeat-server";
     pub(crate) const HISTORY: &str = "x-exosphere-history";
     pub(crate) const PARTS: &str = "x-exosphere-parts";
+    pub(crate) const HAD: &str = "x-exosphere-had";
     pub(crate) const PATIENT: &str = "x-exosphere-patient";
     pub(crate) const POSITION: &str = "x-exosphere-position";
     pub(crate) const POSTMAN: &str = "x-exosphere-postman";
@@ -493,6 +497,7 @@ mod tests {
             answers_heartbeats: false,
             parts: false,
             is_patient: false,
+            had: None,
             location: None,
             tracking_id: TrackingId::New,
             client: ClientVersion::Legacy,

@@ -195,6 +195,10 @@ pub(in crate::server) async fn answer_posts(
     };
     let Frames { mut post, fleeting, duplicates } =
         frames.map_err(|error| responses::error(StatusCode::BAD_REQUEST, &error.to_string()))?;
+    if let Some((series, had)) = negotiation.series.zip(negotiation.had) {
+        post.confirmed.get_or_insert_with(|| (series.name, Mark::default()));
+        post.had = Some(had);
+    }
     let has_writes = post.pushes.iter().any(|(key, message)| is_write(key, message));
     let needs_write = has_writes || !fleeting.is_empty();
     let intent = if needs_write { Intent::Connect } else { Intent::Read };
@@ -364,7 +368,7 @@ fn read(
             }
             FromClient::Push { key, message, .. } => pushes.push((key, message)),
             FromClient::Fleeting { message, .. } => fleeting.push(message),
-            FromClient::Had(_) => {} // Only WebSockets delay confirmations.
+            FromClient::Had(_) => {} // A post has that in its URL, which also a close can have.
             FromClient::Confirm(number) => {
                 let Series { name, .. } = series.ok_or(InvalidFrame::Incomplete)?;
                 confirmed = Some((name, Mark::new(number)));

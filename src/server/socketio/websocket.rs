@@ -330,7 +330,8 @@ impl SocketProtocol for EngineProtocol {
             let now = clock::now();
             let is_mark_due =
                 self.marks.is_empty() && now >= self.mark_timer.earliest_piggyback_at();
-            self.mark_timer.handle_messages(now);
+            let uncounted = 0; // Bytes matter only to a client that confirms late.
+            self.mark_timer.handle_messages(uncounted, now);
             if is_mark_due {
                 self.mark(socket, now);
             }

@@ -53,14 +53,6 @@ use crate::{
 /// How often a client gets a keepalive while its long message is arriving, or its handler is behind.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(1);
 
-/// After how many bytes a client with delayed confirmation is asked to confirm promptly. So a reconnect resends little
-/// more than this.
-const MAX_UNMARKED_BYTES: usize = 16 << 10;
-
-/// How long a client with delayed confirmation confirms promptly after a reconnect. Otherwise resent messages would
-/// fill up a connection that keeps breaking.
-const PROMPT_AFTER_RESUME: Duration = Duration::from_secs(30);
-
 /// How long a stock client may take in a graceful close to confirm its last messages, and to answer the close frame.
 const GRACEFUL_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -87,8 +79,6 @@ struct SessionProtocol {
     pending_mark: Option<(Mark, u64)>,
     /// The last message that was written, unless a gap has followed.
     last_written_id: Option<MessageId>,
-    unmarked_bytes: usize,
-    prompt_marks_until: Instant,
     /// The number of the heartbeat ping that is unanswered.
     heartbeat_ping: Option<u64>,
     /// The number of the last ping.
@@ -139,20 +129,20 @@ pub(in crate::server) fn serve<IO: Io>(
     let heartbeat = Heartbeat::new(negotiation, feed.hub().heartbeat(), now);
     debug!(resumed = feed.attached().resumed, ?dialect, "WebSocket attached to its session");
     let (hub, key) = (Arc::clone(feed.hub()), feed.key());
-    if dialect.is_patient {
-        hub.with(|core, _| core.allow_delayed_confirmation(key));
-    }
+    let mark_timer = if dialect.is_patient {
+        MarkTimer::patient(&feed, now)
+    } else {
+        MarkTimer::new(dialect.marks_within(), now)
+    };
     let protocol = SessionProtocol {
-        prompt_marks_until: if feed.attached().resumed { now + PROMPT_AFTER_RESUME } else { now },
         feed,
-        mark_timer: MarkTimer::new(dialect.marks_within(), now),
+        mark_timer,
         fleeting_window: FleetingWindow::default(),
         cork: PushCork::default(),
         dialect,
         blocked: Some(Blocked::Takeover),
         pending_mark: None,
         last_written_id: None,
-        unmarked_bytes: 0,
         heartbeat_ping: None,
         pings_sent: 0,
         heartbeat,
@@ -498,8 +488,9 @@ impl SessionProtocol {
         for acknowledgement in batch.acknowledged.drain(..) {
             socket.push_shared(&self.dialect.acknowledged(acknowledgement));
         }
+        let mut bytes = 0;
         self.dialect.write(batch, |frame| {
-            self.unmarked_bytes = self.unmarked_bytes.saturating_add(frame.len());
+            bytes += frame.len();
             socket.push_shared(frame);
         });
         let fleeting_bytes = batch.fleeting.iter().map(|entry| self.dialect.message(entry).len());
@@ -509,10 +500,7 @@ impl SessionProtocol {
             trace!(messages = batch.entries.len(), "writing a batch of messages to the WebSocket");
             self.heartbeat.wrote_messages = true;
             self.last_written_id = batch.entries.last().map(|entry| entry.id());
-            self.mark_timer.handle_messages(now);
-            if self.ends_patience(now) {
-                self.mark_timer.hurry(POSTMAN_MARK_WITHIN, now);
-            }
+            self.mark_timer.handle_messages(bytes, now);
             // With delivery filters, a batch has no mark, because messages are withheld after it is read. So
             // ask for the mark separately.
             if mark.is_none() && is_mark_due {
@@ -527,18 +515,11 @@ impl SessionProtocol {
         }
     }
 
-    /// Returns whether a client that confirms late needs a mark soon.
-    fn ends_patience(&self, now: Instant) -> bool {
-        self.dialect.is_patient
-            && (self.unmarked_bytes > MAX_UNMARKED_BYTES || now < self.prompt_marks_until)
-    }
-
     /// Asks the client to confirm what it was sent up to `mark`: with a frame if it speaks postman, exosphere's own
     /// protocol, and otherwise with a ping, whose pong confirms. With `None` there is nothing to confirm, and only the
     /// timer is reset.
     fn mark(&mut self, socket: &mut Socket<impl Io>, mark: Option<(Mark, Option<Position>)>) {
         self.mark_timer.handle_mark();
-        self.unmarked_bytes = 0;
         let Some((mark, position)) = mark else { return };
         if !self.dialect.is_postman() {
             self.ping(socket);

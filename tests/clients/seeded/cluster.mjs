@@ -291,9 +291,10 @@ export class Cluster {
     }
     if (method === "POST") {
       if (session === undefined) return answer(410, "unknown session");
+      const link = query.get("X-Exosphere-Series")?.startsWith(`${session.link?.series}.`) ? session.link : null;
+      if (link !== null && query.has("X-Exosphere-Had")) this.#confirm(session, { confirm: 0, had: query.get("X-Exosphere-Had") }, link);
       if (transport === "close") return (this.#close(session), answer(200));
       session.request = request;
-      const link = query.get("X-Exosphere-Series")?.startsWith(`${session.link?.series}.`) ? session.link : null;
       const frames = body.split("\n").filter(Boolean).map((line) => JSON.parse(line));
       const fits = ({ id, fleeting }) => id === undefined || fleeting || session.queues.hasRoom;
       const stored = frames.flatMap((frame) => (fits(frame) ? this.#receive(session, frame, link) : []));
@@ -371,7 +372,7 @@ export class Cluster {
     this.#detach(session, 4409, "a newer connection of this session has taken over");
     this.#clock.cancel(session.expiry);
     const seesNodes = request.query.has("X-Exosphere-Cluster");
-    const link = { ...wire, ...more, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
+    const link = { ...wire, ...more, asked: request.query, seesNodes, session, sent: new Set(), marks: 0, marked: null, isCurrent: () => session.link === link };
     Object.assign(session, { link, request });
     const isSignedOut = this.#signedOut.has(`${user} ${request.query.get("X-Atmosphere-tracking-id")}`);
     const access = { recheck: session.recheck, ended: isSignedOut ? [4403, "signed out"] : undefined };
@@ -406,7 +407,7 @@ export class Cluster {
   }
 
   #write(session, isDue = false) {
-    const { link, request } = session;
+    const { link } = session;
     if (link === null) return;
     const frames = session.frames.filter(({ topic }) => !link.paused?.includes(topic));
     for (const frame of frames.filter((frame) => !link.sent.has(frame))) {
@@ -414,7 +415,7 @@ export class Cluster {
       link.write(typeof frame === "function" ? { ...frame(), at: frame.at } : frame);
     }
     if (link.marked !== null || frames.length === 0) return;
-    const patience = request.query.get("X-Exosphere-Patient");
+    const patience = link.asked.get("X-Exosphere-Patient");
     const mayWait = ({ topic, at, answer }) => topic?.startsWith("/") || (patience === "2" && at && !answer?.startsWith(NEWS));
     if (!isDue && link.marks > 0 && patience !== null && frames.every(mayWait) && JSON.stringify(frames).length < PART_BYTES) {
       link.patience ??= this.#clock.after(6000, () => ((link.patience = null), link.isCurrent() && this.#write(session, true)));

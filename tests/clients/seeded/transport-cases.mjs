@@ -51,6 +51,23 @@ export const ON_EACH_TRANSPORT = {
     assert.deepEqual(cluster.closedWhile, ["attached"]);
   },
 
+  async "a page confirms many messages at once, and the last ones when it closes"({ open, clock, cluster, line }) {
+    const { client, heard } = await open();
+    await clock.pass(1000);
+    const confirmed = [];
+    cluster.onConfirmed = (frame) => confirmed.push(frame);
+    const { up } = line.sent;
+    for (let count = 0; count < 20; count++) {
+      cluster.publish("/live", "news");
+      await clock.pass(500);
+    }
+    assert.ok(line.sent.up - up <= 3 * '{"confirm":1}'.length, `${line.sent.up - up} bytes`);
+    assert.ok(cluster.unconfirmed > 0);
+    client.close();
+    await clock.pass(2000);
+    assert.deepEqual([heard.length, confirmed.length], [20, 20]);
+  },
+
   async "a mark that comes during a slow POST is confirmed"({ open, clock, cluster, line }) {
     const { client } = await open();
     line.postMs = 400;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     id::PushKey,
-    proto::{LiveTopic, Push, Selection, StartAt},
+    proto::{History, LiveTopic, Mark, Post, Push, Selection, StartAt, tools::work},
 };
 
 const MESSAGES: usize = 200;
@@ -338,6 +338,46 @@ fn a_filling_topic_or_a_new_link_makes_even_a_lent_reader_confirm_promptly() {
         assert_eq!(nodes.get(1).supply(&mut live, now).len(), 1, "the reader is woken");
         assert!(live.is_empty() && nodes.get(1).read(key, ALL).hurry);
     }
+}
+
+#[test]
+fn a_post_confirms_all_only_if_it_names_the_last_message_that_filters_have_left() {
+    for (withheld, named, is_confirmed) in
+        [(0, 3, true), (0, 2, false), (1, 2, true), (1, 1, false), (3, 0, true)]
+    {
+        let mut nodes = Nodes::new([1]);
+        let key = patient_client(&mut nodes);
+        nodes.get(1).set_series(key, 5);
+        let mut ids = Vec::new();
+        for count in [1, 3] {
+            (0..count).for_each(|_| nodes.publish(1));
+            ids.extend(nodes.get(1).read(key, ALL).entries.iter().map(|entry| entry.id()));
+        }
+        let (now, core) = (nodes.now, nodes.get(1));
+        core.note_filtered(key, ids[1..4 - withheld].last().copied());
+        let mut post = Post::new(session(), Some((5, Mark::default())), Vec::new());
+        post.had = Some(ids[named]);
+        core.post(post, now);
+        assert_eq!(core.mark(key).is_none(), is_confirmed, "{withheld} withheld, {named} named");
+    }
+}
+
+#[test]
+fn a_new_reader_does_not_walk_through_the_history() {
+    let steps_with = |messages: usize| {
+        let mut nodes = Nodes::new([1]);
+        let now = nodes.now;
+        nodes.get(1).set_history(vec![("/a".parse().unwrap(), History::default())], now);
+        (0..messages).for_each(|_| nodes.publish(1));
+        let key = patient_client(&mut nodes);
+        let before = work::steps();
+        assert!(nodes.get(1).read(key, ALL).entries.is_empty());
+        let steps = work::steps() - before;
+        nodes.publish(1);
+        assert_eq!(nodes.receive(1, key), 1);
+        steps
+    };
+    assert_eq!(steps_with(500), steps_with(5));
 }
 
 fn patient_client(nodes: &mut Nodes) -> AttachmentKey {

@@ -770,9 +770,10 @@ export class Client {
     if (this.#state === "offline" || name === "open") this.#setState("reconnecting");
   }
 
-  /** Confirms the received messages now. Only a WebSocket leaves them unconfirmed for long. */
+  /** Confirms the received messages now, because the page or its connection may be gone before the next mark. */
   #confirm() {
-    if (this.#phase.connection?.sendHeartbeat !== undefined) this.#postman.confirmNow();
+    const had = this.#phase.connection && this.#postman.takeUnmarked();
+    if (had) this.#phase.connection.confirmLast(had);
   }
 
   /** @type {(name: "ended" | "closed", why: Error, last: { drained?: Promise<any>, frames?: string[] }) => void} */

@@ -239,12 +239,13 @@ export class Postman {
     return true;
   }
 
-  /** Confirms the last message without waiting for a mark, because the page or its WebSocket may be gone before the next one. */
-  confirmNow() {
-    if (this.#unmarked === undefined || !this.inbox.isIdle) return;
-    this.client.trySend(JSON.stringify({ confirm: 0, had: this.#unmarked }));
+  /** @returns {string | undefined} The last message, if no mark has followed it and the listeners have had all. */
+  takeUnmarked() {
+    const last = this.#unmarked;
+    if (last === undefined || !this.inbox.isIdle) return undefined;
     this.#unmarked = undefined;
     this.#unmarkedLength = 0;
+    return last;
   }
 
   /** @returns {string | null} The paused topics that are still behind, encoded for `X-Exosphere-Paused`. */

@@ -67,6 +67,7 @@ const NO_CONFIRMATION = '{"confirm":0}';
  *
  * @typedef {object} Connection
  * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if the connection is not open.
+ * @property {(had: string) => void} confirmLast Confirms all messages, if `had` is the last one that the node has sent.
  * @property {(hello: any) => void} [handleHello]
  * @property {(code?: number, frames?: string[]) => void} close With 1000, it ends the session, after these pushes,
  * which `trySend` has had.
@@ -168,6 +169,11 @@ class WebSocketConnection {
     return true;
   }
 
+  /** @param {string} had */
+  confirmLast(had) {
+    this.trySend(JSON.stringify({ confirm: 0, had }));
+  }
+
   /** Sends a heartbeat, because the node's pings may be stuck behind a long message. */
   sendHeartbeat() {
     this.#heartbeatSentAt = now();
@@ -199,6 +205,8 @@ class HttpConnection {
   // Waiting to be posted: the unacknowledged pushes, and the last confirmation.
   #pushes = [];
   #confirmation = null;
+  /** @type {string | null} The last message that the page has, until a request has named it. */
+  #had = null;
   #posting = null;
   /** The longest body of a POST with several pushes. It shrinks if a proxy refuses one. */
   #batchLimit = BATCH_LIMIT;
@@ -247,6 +255,19 @@ class HttpConnection {
     return true;
   }
 
+  /** @param {string} had */
+  confirmLast(had) {
+    if (this.#isClosed || this.#series === null) return;
+    const url = this.#url({ "X-Exosphere-Had": had });
+    this.#had = had;
+    // If the session ends now, its close names the message. It could overtake a request of its own.
+    queueMicrotask(() => {
+      if (this.#had !== had) return;
+      this.#had = null;
+      sendBeacon(url, this.#hooks);
+    });
+  }
+
   /** Switches to the new series of requests that the node has begun. */
   handleHello({ series, resumed }) {
     if (!resumed) {
@@ -291,7 +312,8 @@ class HttpConnection {
   async #endSession(frames) {
     const { credentials, token, postTimeout } = this.#hooks;
     // The client forgets its session meanwhile.
-    const closeUrl = this.#url({ "X-Atmosphere-Transport": "close" });
+    const closeUrl = this.#url({ "X-Atmosphere-Transport": "close", "X-Exosphere-Had": this.#had });
+    this.#had = null;
     if (frames.length > 0) await postLast(this.#url({}), frames, { credentials, token, timeout: postTimeout });
     sendBeacon(closeUrl, this.#hooks);
     if (this.#series !== null) {
@@ -340,6 +362,7 @@ class HttpConnection {
     const isNextPoll = transport === "long-polling" && series !== null && !this.#wasAborted;
     const url = this.#url({
       "X-Atmosphere-Transport": transport,
+      "X-Exosphere-Patient": 2,
       "X-Exosphere-Paused": isNextPoll ? this.#hooks.pausedList() : null,
       ...(transport === "sse" && { "X-Exosphere-Alive": 1 }),
       ...(isContended && { "X-Heartbeat-Server": TURN_S }),

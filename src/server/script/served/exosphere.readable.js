@@ -760,9 +760,10 @@
       if (this.#state === "offline" || name === "open") this.#setState("reconnecting");
     }
 
-    /** Confirms the received messages now. Only a WebSocket leaves them unconfirmed for long. */
+    /** Confirms the received messages now, because the page or its connection may be gone before the next mark. */
     #confirm() {
-      if (this.#phase.connection?.sendHeartbeat !== undefined) this.#postman.confirmNow();
+      const had = this.#phase.connection && this.#postman.takeUnmarked();
+      if (had) this.#phase.connection.confirmLast(had);
     }
 
     /** @type {(name: "ended" | "closed", why: Error, last: { drained?: Promise<any>, frames?: string[] }) => void} */
@@ -2092,6 +2093,7 @@
    *
    * @typedef {object} Connection
    * @property {(text: string, key?: string | null, kind?: string) => boolean} trySend Returns false if the connection is not open.
+   * @property {(had: string) => void} confirmLast Confirms all messages, if `had` is the last one that the node has sent.
    * @property {(hello: any) => void} [handleHello]
    * @property {(code?: number, frames?: string[]) => void} close With 1000, it ends the session, after these pushes,
    * which `trySend` has had.
@@ -2193,6 +2195,11 @@
       return true;
     }
 
+    /** @param {string} had */
+    confirmLast(had) {
+      this.trySend(JSON.stringify({ confirm: 0, had }));
+    }
+
     /** Sends a heartbeat, because the node's pings may be stuck behind a long message. */
     sendHeartbeat() {
       this.#heartbeatSentAt = now();
@@ -2224,6 +2231,8 @@
     // Waiting to be posted: the unacknowledged pushes, and the last confirmation.
     #pushes = [];
     #confirmation = null;
+    /** @type {string | null} The last message that the page has, until a request has named it. */
+    #had = null;
     #posting = null;
     /** The longest body of a POST with several pushes. It shrinks if a proxy refuses one. */
     #batchLimit = BATCH_LIMIT;
@@ -2272,6 +2281,19 @@
       return true;
     }
 
+    /** @param {string} had */
+    confirmLast(had) {
+      if (this.#isClosed || this.#series === null) return;
+      const url = this.#url({ "X-Exosphere-Had": had });
+      this.#had = had;
+      // If the session ends now, its close names the message. It could overtake a request of its own.
+      queueMicrotask(() => {
+        if (this.#had !== had) return;
+        this.#had = null;
+        sendBeacon(url, this.#hooks);
+      });
+    }
+
     /** Switches to the new series of requests that the node has begun. */
     handleHello({ series, resumed }) {
       if (!resumed) {
@@ -2316,7 +2338,8 @@
     async #endSession(frames) {
       const { credentials, token, postTimeout } = this.#hooks;
       // The client forgets its session meanwhile.
-      const closeUrl = this.#url({ "X-Atmosphere-Transport": "close" });
+      const closeUrl = this.#url({ "X-Atmosphere-Transport": "close", "X-Exosphere-Had": this.#had });
+      this.#had = null;
       if (frames.length > 0) await postLast(this.#url({}), frames, { credentials, token, timeout: postTimeout });
       sendBeacon(closeUrl, this.#hooks);
       if (this.#series !== null) {
@@ -2365,6 +2388,7 @@
       const isNextPoll = transport === "long-polling" && series !== null && !this.#wasAborted;
       const url = this.#url({
         "X-Atmosphere-Transport": transport,
+        "X-Exosphere-Patient": 2,
         "X-Exosphere-Paused": isNextPoll ? this.#hooks.pausedList() : null,
         ...(transport === "sse" && { "X-Exosphere-Alive": 1 }),
         ...(isContended && { "X-Heartbeat-Server": TURN_S }),
@@ -2972,12 +2996,13 @@
       return true;
     }
 
-    /** Confirms the last message without waiting for a mark, because the page or its WebSocket may be gone before the next one. */
-    confirmNow() {
-      if (this.#unmarked === undefined || !this.inbox.isIdle) return;
-      this.client.trySend(JSON.stringify({ confirm: 0, had: this.#unmarked }));
+    /** @returns {string | undefined} The last message, if no mark has followed it and the listeners have had all. */
+    takeUnmarked() {
+      const last = this.#unmarked;
+      if (last === undefined || !this.inbox.isIdle) return undefined;
       this.#unmarked = undefined;
       this.#unmarkedLength = 0;
+      return last;
     }
 
     /** @returns {string | null} The paused topics that are still behind, encoded for `X-Exosphere-Paused`. */
