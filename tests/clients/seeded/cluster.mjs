@@ -403,17 +403,25 @@ export class Cluster {
   #queue(session, frame) {
     if (typeof frame === "function" || "answer" in frame) frame.at = `answer-${++this.#answers}`;
     session.frames.push(frame);
-    this.#write(session);
+    // While a mark is open, only this frame is new. Looking at all would make a long burst quadratic.
+    if (session.link?.marked) this.#writeFrames(session.link, [frame]);
+    else this.#write(session);
+  }
+
+  /** Writes those frames that are neither paused nor sent. Returns all that are not paused. */
+  #writeFrames(link, all) {
+    const frames = all.filter(({ topic }) => !link.paused?.includes(topic));
+    for (const frame of frames.filter((frame) => !link.sent.has(frame))) {
+      link.sent.add(frame);
+      link.write(typeof frame === "function" ? { ...frame(), at: frame.at } : frame);
+    }
+    return frames;
   }
 
   #write(session, isDue = false) {
     const { link } = session;
     if (link === null) return;
-    const frames = session.frames.filter(({ topic }) => !link.paused?.includes(topic));
-    for (const frame of frames.filter((frame) => !link.sent.has(frame))) {
-      link.sent.add(frame);
-      link.write(typeof frame === "function" ? { ...frame(), at: frame.at } : frame);
-    }
+    const frames = this.#writeFrames(link, session.frames);
     if (link.marked !== null || frames.length === 0) return;
     const patience = link.asked.get("X-Exosphere-Patient");
     const mayWait = ({ topic, at, answer }) => topic?.startsWith("/") || (patience === "2" && at && !answer?.startsWith(NEWS));
