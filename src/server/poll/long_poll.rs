@@ -58,7 +58,7 @@ pub(in crate::server) struct LongPoll {
     /// The answer if there is nothing to send until the timeout.
     idle_answer: Bytes,
     /// The answer, which is held back until the runtime has checked that the connection is still open.
-    held_answer: Option<(Bytes, RuntimeRound)>,
+    held_answer: Option<(Bytes, Option<RuntimeRound>)>,
     callback: Option<Callback>,
     /// True if the next poll acknowledges this answer: the client polls again only after it has the
     /// answer, and reports no position.
@@ -245,17 +245,19 @@ impl LongPoll {
     /// Waits for the whole answer, which is empty if there is nothing to send until the timeout.
     ///
     /// The answer is held back for one round of the runtime's event loop. In that round the runtime detects a closed
-    /// connection, so that an answer to a client that is gone does not count as received.
+    /// connection, so that an answer to a client that is gone does not count as received. A postman client counts its
+    /// answers, so it needs no such round.
     fn poll_answer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Close>> {
         if self.held_answer.is_none() {
             // An error also marks the poll as answered. Otherwise a JSONP answer would be repeated for
             // ever.
             let answer = ready!(self.poll_content(cx))
                 .inspect_err(|_| self.progress = Progress::Answered)?;
-            self.held_answer = Some((answer, round()));
+            self.held_answer = Some((answer, (!self.dialect.is_postman()).then(round)));
         }
-        let (_, round) = self.held_answer.as_mut().expect("an answer is held");
-        let _over = ready!(Pin::new(round).poll(cx));
+        if let Some((_, Some(round))) = &mut self.held_answer {
+            let _over = ready!(Pin::new(round).poll(cx));
+        }
         self.progress = Progress::Answered;
         let (answer, _) = self.held_answer.take().expect("an answer is held");
         self.poller.allow_download_time(self.number, answer.len());

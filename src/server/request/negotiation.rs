@@ -125,7 +125,7 @@ impl Negotiation {
                 None if parameters.has(name::SERIES) => return Err(NegotiationError::Series),
                 series => series,
             },
-            paused: paused_topics(parameters).unwrap_or_default(),
+            paused: paused_topics(&parameters).unwrap_or_default(),
             callback: value(name::CALLBACK).and_then(|text| Callback::read(&text)),
             new_session_id: None,
             holder: Holder::default(),
@@ -336,7 +336,7 @@ impl NegotiationError {
     }
 }
 
-fn paused_topics(parameters: Parameters<'_>) -> Option<Box<[TopicName]>> {
+fn paused_topics(parameters: &Parameters<'_>) -> Option<Box<[TopicName]>> {
     serde_json::from_str(&parameters.get(postman::PAUSED, postman::MAX_PAUSED_BYTES)?).ok()
 }
 

@@ -12,38 +12,42 @@ use http::{
     HeaderMap, HeaderName, StatusCode, Uri, Version, header, request::Parts, uri::Authority,
 };
 use percent_encoding::percent_decode_str;
+use smallvec::SmallVec;
 use thiserror::Error;
 
 /// The parameters of one request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Parameters<'a> {
     headers: &'a HeaderMap,
-    query: Option<&'a str>,
+    /// The decoded names of the query, each with its encoded value. A request is asked for some twenty names.
+    query: SmallVec<(Cow<'a, str>, &'a str), 10>,
 }
 
 impl<'a> Parameters<'a> {
     pub(crate) fn new(uri: &'a Uri, headers: &'a HeaderMap) -> Self {
-        Self { headers, query: uri.query() }
+        let pairs = uri.query().into_iter().flat_map(|query| query.split('&'));
+        let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        Self { headers, query: pairs.map(|(name, value)| (decode(name), value)).collect() }
     }
 
     /// Returns the value of the first parameter with this name.
     ///
     /// Returns `None` if the value is longer than `limit_bytes` or contains anything except
     /// printable ASCII, because no valid value does.
-    pub(crate) fn get(self, name: &str, limit_bytes: usize) -> Option<Cow<'a, str>> {
+    pub(crate) fn get(&self, name: &str, limit_bytes: usize) -> Option<Cow<'a, str>> {
         let value = self.raw(name)?;
         let printable = value.bytes().all(|byte| matches!(byte, b' '..=b'~'));
         (printable && value.len() <= limit_bytes).then_some(value)
     }
 
     /// Returns true if there is a parameter with this name, whatever its value.
-    pub(crate) fn has(self, name: &str) -> bool {
+    pub(crate) fn has(&self, name: &str) -> bool {
         self.raw(name).is_some()
     }
 
     /// Returns the value of the header `name`, or else the decoded value of the query parameter of that name. Ignores
     /// the case of the name, and does not limit the value's length.
-    fn raw(self, name: &str) -> Option<Cow<'a, str>> {
+    fn raw(&self, name: &str) -> Option<Cow<'a, str>> {
         // A request has few headers, and a lookup by text would parse and hash the name first.
         let mut headers = self.headers.iter();
         if let Some((_, value)) =
@@ -51,9 +55,7 @@ impl<'a> Parameters<'a> {
         {
             return Some(String::from_utf8_lossy(value.as_bytes()));
         }
-        let mut pairs =
-            self.query?.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-        let (_, value) = pairs.find(|(found, _)| decode(found).eq_ignore_ascii_case(name))?;
+        let (_, value) = self.query.iter().find(|(found, _)| found.eq_ignore_ascii_case(name))?;
         Some(decode(value))
     }
 }
@@ -139,13 +141,14 @@ mod tests {
     #[test]
     fn a_header_takes_precedence_over_the_query() {
         let uri: Uri = "/chat?x-one=query&X-Two=a%2Fb+c&X-One=later&flag".parse().unwrap();
-        let mut headers = HeaderMap::new();
+        let headers = HeaderMap::new();
         let query_only = Parameters::new(&uri, &headers);
         assert_eq!(query_only.get("X-One", 10).as_deref(), Some("query"));
         assert_eq!(query_only.get("X-TWO", 10).as_deref(), Some("a/b+c"));
         assert_eq!(query_only.get("X-TWO", 4), None);
         assert!(query_only.has("Flag") && !query_only.has("fla"));
 
+        let mut headers = headers.clone();
         headers.insert("x-one", "header".parse().unwrap());
         assert_eq!(Parameters::new(&uri, &headers).get("X-One", 10).as_deref(), Some("header"));
     }

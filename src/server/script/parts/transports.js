@@ -220,6 +220,8 @@ class HttpConnection {
   #wasAborted = false;
   /** The beginning of a line whose end has not arrived. */
   #partialLine = "";
+  /** True if that line is a frame. Looking at a long one again would copy it for each piece. */
+  #isInFrame = false;
   /** @type {Map<string | undefined, string>} The latest fleeting message of each kind that is not posted yet. */
   #fleeting = new Map();
   #isPostingFleeting = false;
@@ -379,6 +381,7 @@ class HttpConnection {
       onPiece: (piece) => (frames += this.#read(piece, transport === "sse")),
     });
     this.#partialLine = "";
+    this.#isInFrame = false;
     const mayPollElsewhere = isNextPoll && answer.status === 503 && answer.isFromNode && !answer.endsConnection;
     this.#refusedPolls = mayPollElsewhere ? this.#refusedPolls + 1 : 0;
     if (mayPollElsewhere && this.#refusedPolls <= REFUSED_POLLS) return null;
@@ -443,10 +446,11 @@ class HttpConnection {
     const lines = piece.split("\n");
     lines[0] = this.#partialLine + lines[0];
     this.#partialLine = lines.pop();
+    this.#isInFrame = (this.#isInFrame && lines.length === 0) || this.#partialLine.startsWith("data:");
     this.#hooks.onData();
     const events = lines.filter((line) => line.startsWith("data:"));
     for (const event of events) if (!this.#isClosed) this.#hooks.receive(event.slice(5));
-    if (this.#partialLine.startsWith("data:")) this.#hooks.progress.advance();
+    if (this.#isInFrame) this.#hooks.progress.advance();
     // The node's heartbeat is a comment, and may be stuck behind a download.
     const isOverdue = this.#hooks.progress.isBusy && now() - this.#heartbeatSentAt > CLIENT_HEARTBEAT_MS;
     if (isStream && (isOverdue || lines.some((line) => line.startsWith(":")))) this.#answerHeartbeat();
