@@ -17,7 +17,7 @@ import { once, repeat } from "./meter.mjs";
  * @property {number} pid
  * @property {(job: string, details: object) => Promise<void>} run
  *
- * @typedef {Program & { url: string, grpc: string, console: string, axum: string, peers: string }} Site
+ * @typedef {Program & { url: string, grpc: string, console: string, axum: string, cluster: string, peers: string }} Site
  * @typedef {import("../../src/server/script/exosphere.js").Client} Client
  */
 
@@ -28,6 +28,8 @@ export const require = createRequire(new URL("../../tests/clients/", import.meta
 export const TOKEN = randomUUID();
 
 export class Scene {
+  /** @type {Promise<{ site: Site, owner: Scene }> | undefined} The last one ends when this process closes its input. */
+  static #spare;
   /** @type {number[]} */
   servers = [];
   /** @type {number[]} */
@@ -42,16 +44,16 @@ export class Scene {
 
   /** @type {(options?: object) => Promise<Site>} Starts a node with the `Options` of `site/main.rs`, by default in a new cluster. */
   async site(options = {}) {
-    const site = await this.talkTo(this.#program, ["node", JSON.stringify({ cluster: `wide-${randomUUID()}`, token: TOKEN, ...options })]);
+    const { site, owner } = await (Object.values(options).some(Boolean) ? this.#startNode(options) : this.#takeSpare());
+    this.defer(() => owner[Symbol.asyncDispose]());
     this.servers.push(site.pid);
     return site;
   }
 
   /** @type {(nodes: number) => Promise<Site[]>} Starts a cluster, and waits until its nodes have met. */
   async cluster(nodes) {
-    const cluster = `wide-${randomUUID()}`;
-    const first = await this.site({ cluster });
-    const sites = [first, ...(await many(nodes - 1, () => this.site({ cluster, seed: first.peers })))];
+    const first = await this.site();
+    const sites = [first, ...(await many(nodes - 1, () => this.site({ cluster: first.cluster, seed: first.peers })))];
     for (const site of nodes > 1 ? sites : []) {
       const page = this.page(site);
       await this.until(() => page.nodes === nodes);
@@ -132,6 +134,20 @@ export class Scene {
 
   [Symbol.asyncDispose]() {
     return this.#stack.disposeAsync();
+  }
+
+  /** A lone node first waits for peers, which would take a third of a run. So each scene starts the next one's node. */
+  #takeSpare() {
+    const spare = Scene.#spare ?? this.#startNode({});
+    Scene.#spare = this.#startNode({});
+    return spare;
+  }
+
+  /** @type {(options: object) => Promise<{ site: Site, owner: Scene }>} */
+  async #startNode(options) {
+    const owner = new Scene(this.#program);
+    const all = { cluster: `wide-${randomUUID()}`, token: TOKEN, ...options };
+    return { site: { ...all, ...(await owner.talkTo(this.#program, ["node", JSON.stringify(all)])) }, owner };
   }
 }
 
