@@ -1,6 +1,7 @@
 // Measures the processor time of an operation: in servers, in other client processes, and in this one.
 
 import { readdirSync, readFileSync } from "node:fs";
+import { setTimeout as sleep } from "node:timers/promises";
 
 /**
  * @typedef {object} Cost Microseconds of processor time.
@@ -14,6 +15,8 @@ import { readdirSync, readFileSync } from "node:fs";
 const WARM_UP_MS = 200;
 const ROUND_MS = 90;
 const ROUNDS = 3;
+/** A server that never sleeps is several times cheaper. Without this pause, its cost would depend on the client's speed. */
+const PAUSE_MS = 2;
 /** A slow operation gets no further round after this time. */
 const PATIENCE_MS = 1200;
 
@@ -21,15 +24,16 @@ const PATIENCE_MS = 1200;
  * Repeats an operation, one at a time, and returns the median cost of some rounds after a warm-up.
  * @param {Processes} processes
  * @param {() => Promise<unknown>} operation
- * @param {{ per?: number, warmUpMs?: number }} [options] `per` is how many operations each call stands for.
+ * @param {{ per?: number, warmUpMs?: number, pauseMs?: number }} [options] `per` is how many operations each call stands for.
  * @returns {Promise<Cost>}
  */
-export async function repeat(processes, operation, { per = 1, warmUpMs = WARM_UP_MS } = {}) {
-  const repeatFor = async (/** @type {number} */ ms) => {
+export async function repeat(processes, operation, { per = 1, warmUpMs = WARM_UP_MS, pauseMs = PAUSE_MS } = {}) {
+  const repeatFor = async (/** @type {number} */ ms, pause = 0) => {
     const end = performance.now() + ms;
     let count = 0;
     do {
       await operation();
+      if (pause > 0) await sleep(pause);
       count += per;
     } while (performance.now() < end);
     return count;
@@ -37,7 +41,7 @@ export async function repeat(processes, operation, { per = 1, warmUpMs = WARM_UP
   await repeatFor(warmUpMs);
   const rounds = [];
   const end = performance.now() + PATIENCE_MS;
-  while (rounds.length < ROUNDS && performance.now() < end) rounds.push(await once(processes, () => repeatFor(ROUND_MS)));
+  while (rounds.length < ROUNDS && performance.now() < end) rounds.push(await once(processes, () => repeatFor(ROUND_MS, pauseMs)));
   const median = (/** @type {keyof Cost} */ part) => rounds.map((round) => round[part]).sort((one, other) => one - other)[(rounds.length - 1) >> 1];
   return { node: median("node"), client: median("client"), thread: median("thread") };
 }

@@ -12,7 +12,8 @@ import { ExosphereProvider, useChannel, useSharedState, useStream } from "../../
  */
 
 const REDUCERS = {};
-const root = createRoot(document.body.appendChild(document.createElement("div")));
+// The root is outside the document, because painting would hide what the hooks cost.
+const root = createRoot(document.createElement("div"));
 let shown = "";
 let onShown = () => {};
 

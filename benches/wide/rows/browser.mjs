@@ -1,56 +1,19 @@
 // React's hooks and `persist`, which need a browser. The figure is the time of all processes of Chromium.
 
-import { existsSync } from "node:fs";
-import { fileURLToPath } from "node:url";
-import { require } from "../scene.mjs";
+import { openPage } from "../chromium.mjs";
 import { BYTES } from "./doors.mjs";
 import { CHUNK_BYTES, MAP, STREAM } from "./states.mjs";
 
 /**
  * @typedef {import("../run.mjs").Measure} Measure
- * @typedef {import("../scene.mjs").Scene} Scene
  * @typedef {import("../scene.mjs").Site} Site
  */
-
-const path = (/** @type {string} */ relative) => fileURLToPath(new URL(relative, import.meta.url));
-
-/** @type {ReturnType<typeof launch> | undefined} All rows share one browser, which Playwright ends with this process. */
-let launched;
-
-async function launch() {
-  const executablePath = process.env.CHROMIUM ?? "/usr/bin/chromium";
-  if (!existsSync(executablePath)) throw new Error("Chromium is not installed, and CHROMIUM names none");
-  const { outputFiles } = await require("esbuild").build({
-    entryPoints: [path("../page.mjs")],
-    nodePaths: [path("../../../tests/clients/node_modules")],
-    define: { "process.env.NODE_ENV": '"production"' },
-    globalName: "wide",
-    bundle: true,
-    write: false,
-  });
-  const args = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
-  const browser = await require("playwright-core").chromium.launch({ executablePath, args });
-  const { processInfo } = await (await browser.newBrowserCDPSession()).send("SystemInfo.getProcessInfo");
-  return { browser, pid: processInfo.find((/** @type {any} */ { type }) => type === "browser").id, content: outputFiles[0].text };
-}
-
-/** @type {(scene: Scene, site: Site, ...args: unknown[]) => Promise<(times: number) => Promise<void>>} Calls `prepare` of `page.mjs`. */
-async function open(scene, site, ...args) {
-  const { browser, pid, content } = await (launched ??= launch());
-  const tab = await browser.newPage({ bypassCSP: true });
-  scene.defer(() => tab.close());
-  scene.clients.push(pid);
-  await tab.goto(`${site.url}/livez`);
-  await tab.addScriptTag({ content });
-  await tab.evaluate(`wide.prepare(...${JSON.stringify(args)}).then((run) => void (wide = { run }))`);
-  return (times) => tab.evaluate(`wide.run(${times})`);
-}
 
 /** @type {(name: string, details?: { fill?: (site: Site, size: number) => Promise<void>, options?: object }) => Measure} */
 const inPage = (name, { fill, options = {} } = {}) => async (scene, size) => {
   const site = await scene.site();
   await fill?.(site, size);
-  const run = await open(scene, site, name, size, options);
+  const run = await openPage(scene, site, name, size, options);
   // Several operations share the cost of asking the browser.
   const times = name === "burst" ? 1 : 8;
   return scene.repeat(() => run(times), { per: name === "burst" ? size : times });
@@ -59,7 +22,7 @@ const inPage = (name, { fill, options = {} } = {}) => async (scene, size) => {
 /** @type {(name: string) => Measure} The cost of each chunk, at about 500 a second. */
 const streaming = (name) => async (scene, count) => {
   const site = await scene.site();
-  const untilFinished = await open(scene, site, name, count, {});
+  const untilFinished = await openPage(scene, site, name, count, {});
   return scene.once(async () => {
     await Promise.all([untilFinished(1), site.run("stream", { topic: STREAM, count, bytes: CHUNK_BYTES, pause_ms: 1 })]);
     return count;

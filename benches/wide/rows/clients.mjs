@@ -10,7 +10,8 @@ import { AS_EVENTS, AS_TEXT, AXUM_JSON, CHUNKS, finishedStream, loading, longStr
  * @typedef {import("./doors.mjs").Door} Door
  */
 
-const WARM = { warmUpMs: PEER_WARM_UP_MS / 2 };
+// The timer of a pause would count as the script's own time.
+const WARM = { warmUpMs: PEER_WARM_UP_MS / 2, pauseMs: 0 };
 export const WRITES_A_SECOND = 20;
 
 /** @type {(door: Door) => Measure} */
@@ -116,7 +117,7 @@ export const clients = [
   { name: "script: write to a followed table", ...SCRIPT_WRITE, measure: following("script", TABLE, "follows") },
   { name: "script: chunk of a stream", ...SCRIPT, ...CHUNKS, work: 1, measure: longStream, against: AS_EVENTS },
   { name: "script: finished stream", ...SCRIPT, ...CHUNKS, work: 10, measure: finishedStream("script"), against: AS_TEXT },
-  { name: "Rust: call", ...RUST, ...CALL, measure: rustCalls((bytes) => ({ bytes, count: 5, at_once: 1 })) },
+  { name: "Rust: call", ...RUST, ...CALL, measure: rustCalls((bytes) => ({ bytes, count: 10, at_once: 1 })) },
   { name: "Rust: call in a burst", ...RUST, ...BURST, measure: rustCalls((count) => ({ bytes: 120, count, at_once: count })) },
   { name: "Rust: event", ...RUST, ...EVENT, measure: hearing("rust") },
   { name: "Rust: load of a map", ...RUST, ...LOAD, measure: rustLoading(MAP) },

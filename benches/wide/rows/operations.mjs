@@ -126,8 +126,9 @@ async function besideCrowd(scene, sessions) {
     pages.push(scene.page(site, { onState: (/** @type {string} */ state) => state === "connected" && resolve(null) }));
   })));
   costs.subscribe = await each(() => inTurn(async (index) => channels.push(await subscribe(pages[index], `/room/pair-${index >> 1}`))));
-  // Neither has an answer to wait for. A page leaves a topic up to a second after `unsubscribe`.
-  costs.unsubscribe = await each(async () => sleep(1100, await inTurn((index) => channels[index].unsubscribe())));
+  // A page leaves a topic up to a second after `unsubscribe`. It takes many to outweigh the crowd's own cost in that time.
+  channels.push(...(await many(2000, (index) => subscribe(pages[index % 50], `/room/more-${index}`))));
+  costs.unsubscribe = await each(() => sleep(1100, channels.map((channel) => channel.unsubscribe())));
   costs.close = await each(async () => sleep(100, await inTurn((index) => pages[index].close())));
   return costs;
 }

@@ -27,10 +27,11 @@ export async function siteWith(scene, topic, count) {
 const jobsOn = (topic) => async (scene, keys) => {
   const site = await siteWith(scene, topic, keys);
   const time = async (/** @type {string} */ job, /** @type {number} */ count, /** @type {number} */ per) =>
-    (await scene.repeat(() => site.run(job, { topic, count }), { per, warmUpMs: 0 })).node;
+    (await scene.repeat(() => site.run(job, { topic, count }), { per, warmUpMs: 0, pauseMs: 0 })).node;
   const passes = Math.ceil(2000 / keys);
+  const reads = Math.min(keys, 3000);
   return {
-    get: await time("get", keys, keys),
+    get: await time("get", reads, reads),
     entries: await time("entries", passes, passes),
     changes: topic === "/plain" ? NaN : await time("changes", keys, 1),
     set: await time("set", keys, keys),
@@ -62,14 +63,15 @@ export const inProcess = [
   ...rowsOf("table", jobsOn(TABLE)),
 ];
 
-/** @type {(topic: string) => Measure} A new page loads the state. A map or table has changed since the last load. */
+/** @type {(topic: string) => Measure} A page loads the state. A map or table has changed since the last load. */
 export const loading = (topic) => async (scene, keys) => {
   const site = await siteWith(scene, topic, keys);
+  const page = scene.page(site);
   return scene.repeat(async () => {
     if (topic !== STATE) await site.run("trickle", { topic, count: 1 });
-    const page = scene.page(site);
-    await page.follow(topic).ready;
-    page.close();
+    const state = page.follow(topic);
+    await state.ready;
+    state.close();
   }, { warmUpMs: 0 });
 };
 
@@ -83,13 +85,12 @@ export const AXUM_JSON = {
   },
 };
 
-/** @type {(topic: string) => Measure} A page follows the state, and changes one entry. */
+/** @type {(topic: string) => Measure} A page changes one entry, and hears that. It keeps no copy, which would slow it down. */
 const changing = (topic) => async (scene, keys) => {
   const site = await siteWith(scene, topic, keys);
-  const state = scene.page(site).follow(topic);
-  await state.ready;
+  const state = await subscribe(scene.page(site), topic);
   let number = 0;
-  const write = await scene.repeat(() => state.change("set", { number: number++, text: "changed" }));
+  const write = await scene.repeat(() => state.call("set", { number: number++, text: "changed" }));
   return { write: write.node, read: topic === TABLE ? (await scene.repeat(() => state.query("get"))).node : NaN };
 };
 const changingTable = changing(TABLE);
@@ -99,11 +100,11 @@ const WRITES = { ...LOADS, work: /** @type {const} */ (1), against: TUNED, part:
 
 /** @type {Row[]} */
 export const loads = [
-  { name: "a new page loads a map", ...LOADS, measure: loading(MAP) },
-  { name: "a new page loads a table", ...LOADS, measure: loading(TABLE) },
-  { name: "a new page loads a shared state", ...LOADS, measure: loading(STATE) },
-  { name: "a call writes to a followed map", ...WRITES, measure: changing(MAP) },
-  { name: "a transaction writes to a followed table", ...WRITES, measure: changingTable },
+  { name: "a page loads a map", ...LOADS, measure: loading(MAP) },
+  { name: "a page loads a table", ...LOADS, measure: loading(TABLE) },
+  { name: "a page loads a shared state", ...LOADS, measure: loading(STATE) },
+  { name: "a call writes to a map", ...WRITES, measure: changing(MAP) },
+  { name: "a transaction writes to a table", ...WRITES, measure: changingTable },
   { name: "a query reads from a table", ...WRITES, measure: changingTable, part: "read" },
 ];
 
