@@ -113,6 +113,8 @@ impl Clients {
             changes += 1;
             if copies {
                 black_box(state.current()?);
+            } else {
+                black_box(state.get::<Value>(&crate::app::key(changes))?);
             }
         }
         if changes == 0 { Err("the state has not changed".into()) } else { Ok(()) }
