@@ -1,6 +1,5 @@
 // What the clients themselves pay. The figure is the time of the script's main thread, or of the Rust client's process.
 
-import { setTimeout as sleep } from "node:timers/promises";
 import { many, subscribe, Tally, text } from "../scene.mjs";
 import { BYTES, PEER_WARM_UP_MS, ROOM, script, socketIo } from "./doors.mjs";
 import { AS_EVENTS, AS_TEXT, AXUM_JSON, CHUNKS, finishedStream, loading, longStream, MAP, siteWith, STATE, TABLE } from "./states.mjs";
@@ -80,14 +79,15 @@ export const following = (client, topic, use, seconds = 1) => async (scene, keys
   } else {
     await scene.page(site).follow(topic, {}, { onChange: shown.add }).ready;
   }
-  // The garbage of the load must not count.
-  await sleep(300);
-  shown.count = 0;
-  return scene.once(async () => {
+  const round = async () => {
+    shown.count = 0;
     const writing = site.run("trickle", { topic, count, pause_ms: 1000 / WRITES_A_SECOND - 1 });
     await (client === "rust" ? Promise.all([writing, watch()]) : writing.then(watch));
     return count;
-  });
+  };
+  // The garbage of the load must not count, nor the compiler's first passes.
+  await round();
+  return scene.once(round);
 };
 
 /** @type {(measure: Measure) => import("../run.mjs").Baseline} */

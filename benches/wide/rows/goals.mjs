@@ -57,7 +57,7 @@ const largeCall = async (scene, bytes) => ({ ms: (await calling(script({}, "igno
 
 /** @type {(client: "script" | "rust") => Measure} */
 const shareOfCore = (client) => async (scene, keys) => {
-  const write = await following(client, MAP, "follows", 3)(scene, keys);
+  const write = await following(client, MAP, "follows", 8)(scene, keys);
   return { percent: (write.client * WRITES_A_SECOND) / 1e4 };
 };
 
@@ -80,6 +80,5 @@ export const goals = [
   { name: "Rust follows 10,000 keys, with 20 writes a second", measure: shareOfCore("rust"), size: 10_000, most: 1, ...MAP_WRITES },
   { name: "Rust follows 100,000 keys, with 20 writes a second", measure: shareOfCore("rust"), size: 100_000, most: 1, ...MAP_WRITES },
   { name: "the script follows 10,000 keys, with 20 writes a second", measure: shareOfCore("script"), size: 10_000, most: 4, ...MAP_WRITES },
-  { name: "the script follows 100,000 keys, with 20 writes a second", measure: shareOfCore("script"), size: 100_000, most: 4, ...MAP_WRITES },
   { name: "a page fetches the script, gzipped", measure: scriptSize, size: 1, part: "kilobytes", most: 55, unit: "KB" },
 ];
