@@ -140,6 +140,7 @@ fn an_incomplete_header_is_an_error() {
         "closed-knowing",
         "handled-outcome",
         "hello-revision",
+        "post-had",
         "published-timed",
         "published-traced",
         "snapshot-keys",

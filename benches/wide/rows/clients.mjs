@@ -98,9 +98,10 @@ const onlyHearing = (client) => ({ kind: "floor", name: "only hearing it", measu
 const ONE = /** @type {const} */ (1);
 const SCRIPT = { part: "thread" };
 const RUST = { part: "client" };
-const CALL = { ...BYTES, against: socketIoClient(calling(socketIo("ignore"))) };
-const EVENT = { ...BYTES, against: socketIoClient(hearing(socketIo())) };
-const BURST = { sizes: [700, 7000], unit: "calls", work: ONE, against: socketIoClient(burst(socketIo("ignore"))) };
+const KEPT = "a call is kept until it is acknowledged, and travels in Base64";
+const CALL = { ...BYTES, against: socketIoClient(calling(socketIo("ignore"))), reason: KEPT };
+const EVENT = { ...BYTES, against: socketIoClient(hearing(socketIo())), reason: "an event is JSON within JSON, and is checked for duplicates" };
+const BURST = { sizes: [700, 7000], unit: "calls", work: ONE, against: socketIoClient(burst(socketIo("ignore"))), reason: KEPT };
 const LOAD = { sizes: [3000, 30_000], unit: "keys", work: /** @type {const} */ (10), against: { ...AXUM_JSON, kind: /** @type {const} */ ("floor"), part: "thread" } };
 const SCRIPT_WRITE = { ...LOAD, ...SCRIPT, work: ONE, against: onlyHearing("script") };
 const RUST_WRITE = { ...LOAD, ...RUST, work: ONE, against: onlyHearing("rust") };

@@ -124,23 +124,26 @@ export const SOCKET_IO = {
 /** @type {Baseline} */
 export const AXUM_ECHO = { kind: "peer", name: "axum route", measure: echoing(async (_, site) => (said) => request(`${site.axum}/echo`, ["echo", said])) };
 
+const BY_REQUESTS = { against: SOCKET_IO, reason: "each message is a request that signs in, and the peer's is a frame" };
+const GUARDED = { against: AXUM_ECHO, reason: "the route has no sign-in and no guard" };
+
 /** @type {(nodes: number) => { name: string, measure: Measure, against: Baseline, reason?: string }[]} */
 const doorsOf = (nodes) => [
   { name: "script, WebSocket", measure: through(script(), nodes), against: SOCKET_IO },
-  { name: "script, SSE", measure: through(script({ transports: ["sse"] }), nodes), against: SOCKET_IO },
-  { name: "script, polls", measure: through(script({ transports: ["long-polling"] }), nodes), against: SOCKET_IO },
+  { name: "script, SSE", measure: through(script({ transports: ["sse"] }), nodes), ...BY_REQUESTS },
+  { name: "script, polls", measure: through(script({ transports: ["long-polling"] }), nodes), ...BY_REQUESTS },
   { name: "Rust client", measure: byRust("say", nodes), against: SOCKET_IO },
   { name: "socket.io-client", measure: through(socketIo(), nodes), against: SOCKET_IO },
-  { name: "gRPC `Send`", measure: through(grpc, nodes), against: SOCKET_IO },
-  { name: "plain POST", measure: through(sendingBy((site, said) => request(site.url + ROOM, ["say", said])), nodes), against: SOCKET_IO },
+  { name: "gRPC `Send`", measure: through(grpc, nodes), ...BY_REQUESTS },
+  { name: "plain POST", measure: through(sendingBy((site, said) => request(site.url + ROOM, ["say", said])), nodes), ...BY_REQUESTS },
   {
     name: "backends' API",
     measure: through(sendingBy((site, data) => request(`${site.console}/api/v1/publish`, { topic: ROOM, event: "said", data })), nodes),
-    against: SOCKET_IO,
+    ...BY_REQUESTS,
   },
-  { name: "plain POST that echoes", measure: echoing(async (_, site) => (said) => request(site.url + ROOM, ["echo", said]), nodes), against: AXUM_ECHO },
-  { name: "query that echoes, script", measure: echoing(queryOfPage, nodes), against: AXUM_ECHO },
-  { name: "query that echoes, Rust client", measure: byRust("query", nodes), against: AXUM_ECHO },
+  { name: "plain POST that echoes", measure: echoing(async (_, site) => (said) => request(site.url + ROOM, ["echo", said]), nodes), ...GUARDED },
+  { name: "query that echoes, script", measure: echoing(queryOfPage, nodes), ...GUARDED },
+  { name: "query that echoes, Rust client", measure: byRust("query", nodes), ...GUARDED },
 ];
 
 /** @type {(scene: Scene, site: Site) => Promise<(text: string) => Promise<unknown>>} */

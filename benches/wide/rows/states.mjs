@@ -95,7 +95,7 @@ const changing = (topic) => async (scene, keys) => {
 };
 const changingTable = changing(TABLE);
 
-const LOADS = { sizes: [100, 3000, 30_000], unit: "keys", work: /** @type {const} */ (10), against: AXUM_JSON };
+const LOADS = { sizes: [100, 3000, 30_000], unit: "keys", work: /** @type {const} */ (10), against: AXUM_JSON, reason: "the page also subscribes, and gets gzip. A map or table has an order for each key" };
 const WRITES = { ...LOADS, work: /** @type {const} */ (1), against: TUNED, part: "write" };
 
 /** @type {Row[]} */

@@ -249,10 +249,11 @@ impl<T> TopicMap<T> {
             (core.replica().maps().copy_of(self.topic.name()), replaced.unwrap_or_default())
         };
         let (copy, replaced) = self.topic.hub.read_current(read).await?;
-        let mut entries = BTreeMap::new();
-        for entry in copy.entries() {
-            entries.insert(entry.key.to_owned(), parse_value(entry.key, entry.value.as_bytes())?);
-        }
+        // Sorted entries are collected without a search for each.
+        let parsed = copy.entries().map(|entry| {
+            Ok((entry.key.to_owned(), parse_value(entry.key, entry.value.as_bytes())?))
+        });
+        let mut entries = parsed.collect::<Result<BTreeMap<_, _>, MapError>>()?;
         for entry in replaced {
             let key = entry.name.key();
             match entry.value {
