@@ -35,14 +35,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Parser)]
 #[command(name = "build.sh", bin_name = "build.sh")]
 struct Load {
-    /// Where clients connect. `{n}` is the number of the client.
-    #[arg(long, default_value = "/live?user=user{n}")]
+    /// Where clients connect. `{number}` is the number of the client.
+    #[arg(long, default_value = "/live?user=user{number}")]
     path: String,
-    /// A header that signs clients in, as `NAME: VALUE`. `{n}` is the number of the client.
+    /// A header that signs clients in, as `NAME: VALUE`. `{number}` is the number of the client.
     #[arg(long, value_parser = parse_header)]
     header: Vec<(String, String)>,
-    /// The topic to which they subscribe. `{n}` is the number of the room.
-    #[arg(long, default_value = "/chat/{n}")]
+    /// The topic to which they subscribe. `{number}` is the number of the room.
+    #[arg(long, default_value = "/chat/{number}")]
     topic: String,
     /// The name of the handler.
     #[arg(long, default_value = "say")]
@@ -81,7 +81,7 @@ impl Load {
     }
 
     async fn run_client(&self, number: usize, node: SocketAddr) -> Result {
-        let fill = |text: &str, number: usize| text.replace("{n}", &number.to_string());
+        let fill = |text: &str, number: usize| text.replace("{number}", &number.to_string());
         // So calls come one at a time, and the node wakes up for each.
         sleep(PAUSE * number as u32 / CLIENTS as u32).await;
         let mut builder = Client::builder([format!("ws://{node}{}", fill(&self.path, number))]);
