@@ -25,6 +25,9 @@ const DISTANT_FROM: Duration = Duration::from_millis(300);
 /// From which round trip the way to the database explains why work piles up.
 const NOTABLE_FROM: Duration = Duration::from_millis(100);
 
+/// For how long all checks must be slow before a node is no longer near. A busy machine delays single ones.
+const NEAR_FOR: Duration = Duration::from_secs(2);
+
 /// For how long work must keep meeting long waits, to count as piling up.
 const PILES_UP_AFTER: Duration = Duration::from_secs(2);
 
@@ -121,7 +124,8 @@ struct State {
     round_trip: Duration,
     /// Whether the line has timed out since then. Other connections may still get their slow answers.
     has_timed_out: bool,
-    is_near: bool,
+    /// When a check was last quick, while the node is near.
+    near_at: Option<Instant>,
     /// When work last piled up while the round trip was notable.
     piled_up_at: Option<Instant>,
     /// Whether the line's last check could only read. The answers to reads say nothing about that.
@@ -152,7 +156,7 @@ impl Health {
             login: Login::Unknown,
             round_trip: Duration::ZERO,
             has_timed_out: false,
-            is_near: false,
+            near_at: None,
             piled_up_at: None,
             is_read_only: false,
             troubles: BTreeMap::new(),
@@ -172,8 +176,11 @@ impl Health {
         state.round_trip = now.saturating_duration_since(began);
         state.has_timed_out = false;
         // The gap keeps a node near the limit from telling its peers something new with each check.
-        state.is_near =
-            state.round_trip < if state.is_near { NOTABLE_FROM } else { NOTABLE_FROM / 2 };
+        let limit = if state.near_at.is_some() { NOTABLE_FROM } else { NOTABLE_FROM / 2 };
+        if state.round_trip < limit {
+            state.near_at = Some(now);
+        }
+        state.near_at.take_if(|at| now >= *at + NEAR_FOR);
     }
 
     pub(super) fn set_read_only(&self, is_read_only: bool) {
@@ -259,7 +266,7 @@ impl Health {
     }
 
     pub(super) fn is_near(&self) -> bool {
-        self.0.lock().is_near
+        self.0.lock().near_at.is_some()
     }
 
     pub(super) fn why_distant(&self) -> Option<String> {
@@ -322,6 +329,20 @@ mod tests {
             health.handle_wait(Trouble::Topic, "/a", since, since + LONG_WAIT / 2);
             assert_eq!(health.warning(since), None);
         }
+    }
+
+    #[test]
+    fn one_slow_check_leaves_a_node_near() {
+        let start = clock::now();
+        let health = Health::new(start);
+        let checks =
+            [(0, 70), (500, 1), (1000, 250), (1500, 1), (2000, 200), (3500, 200), (4000, 70)];
+        let near = checks.map(|(at_millis, millis)| {
+            let began = start + Duration::from_millis(at_millis);
+            health.handle_check(began, began + Duration::from_millis(millis));
+            health.is_near()
+        });
+        assert_eq!(near, [false, true, true, true, true, false, false]);
     }
 
     #[test]
