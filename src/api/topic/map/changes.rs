@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
     marker::PhantomData,
+    mem,
     time::{Duration, Instant},
 };
 
@@ -120,17 +121,20 @@ impl<T> MapChanges<T> {
         if (size.keys, size.checksum) == (self.orders.len(), self.checksum) {
             return;
         }
-        let mut gone = self.orders.clone();
-        for entry in
-            self.topic.hub.read(|core| core.replica().maps().copy_of(self.topic.name())).entries()
-        {
+        let copy = self.topic.hub.read(|core| core.replica().maps().copy_of(self.topic.name()));
+        let mut gone = mem::take(&mut self.orders);
+        self.checksum = Checksum::default();
+        let mut orders = Vec::with_capacity(size.keys);
+        for entry in copy.entries() {
             if gone.remove(entry.key) != Some(entry.order) {
-                self.queue(entry.key.to_owned(), Some((entry.value, entry.order)));
+                self.queued.push_back((entry.key.to_owned(), Some(entry.value.to_owned())));
             }
+            self.checksum ^= Checksum::of(entry.order);
+            orders.push((entry.key.to_owned(), entry.order));
         }
-        for key in gone.into_keys() {
-            self.queue(key, None);
-        }
+        // Sorted entries are collected without a search for each.
+        self.orders = orders.into_iter().collect();
+        self.queued.extend(gone.into_keys().map(|key| (key, None)));
     }
 
     fn queue(&mut self, key: String, entry: Option<(&str, SortKey)>) {
