@@ -389,12 +389,8 @@ impl Server {
             Purpose::Connect(Transport::EventStream) => responses::EVENTS,
             _ => responses::TEXT_PLAIN,
         };
-        let mut stream = Stream::new(feed, negotiation, path);
-        let writer_slot = stream.offer_to_fan_out();
-        let mut response = responses::long_running(kind, Body::from(stream));
-        if let Some(writer_slot) = writer_slot {
-            response.extensions_mut().insert(writer_slot);
-        }
+        let body = Body::from(Stream::new(feed, negotiation, path));
+        let mut response = responses::long_running(kind, body);
         responses::set_session_header(&mut response, session);
         self.browser_cookies.offer_cookie(&mut response, parts, &negotiation.holder);
         Ok(response)

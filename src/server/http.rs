@@ -12,7 +12,6 @@ pub(super) mod gzip;
 mod handover;
 mod responder;
 pub(crate) mod responses;
-mod shared_chunks;
 pub(super) mod tls;
 mod version1;
 mod watched;
@@ -43,7 +42,6 @@ use tracing::{Span, debug_span};
 
 pub(super) use handover::LongRunning;
 pub(crate) use responder::{BoxBody, BoxError, Responder, boxed};
-pub(super) use shared_chunks::WriterSlot;
 pub(super) use watched::Watched;
 
 use self::{exchange::PingTimer, watched::Activity};

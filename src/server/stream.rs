@@ -22,7 +22,6 @@ use super::{
     ClientVersion, Feed, Greeting, Negotiation,
     encoding::dialect::Dialect,
     feed::{BUDGET, TimedMark},
-    http::WriterSlot,
     mark_timer::PostedMarks,
     request::negotiation::AskedHeartbeat,
     signals::ResettableTimer,
@@ -77,8 +76,6 @@ pub(super) struct Stream {
     has_unwritten_piece: bool,
     timer: ResettableTimer,
     is_over: bool,
-    /// Until the first poll, where the stream learns whether the fan-out loop can write it.
-    writer_slot: Option<WriterSlot>,
 }
 
 impl Stream {
@@ -147,15 +144,7 @@ impl Stream {
             has_unwritten_piece: false,
             timer: ResettableTimer::new(heartbeat_at),
             is_over: false,
-            writer_slot: None,
         }
-    }
-
-    /// Returns the response's extension that lets the fan-out loop write this stream. Only a postman client has one:
-    /// the ids of other clients' events need the core to know how far they have read.
-    pub(super) fn offer_to_fan_out(&mut self) -> Option<WriterSlot> {
-        self.writer_slot = self.dialect.is_postman().then(WriterSlot::default);
-        self.writer_slot.clone()
     }
 
     /// Returns the next piece, or `None` at the end. Must be called only after the last piece was
@@ -164,9 +153,6 @@ impl Stream {
     /// The call therefore proves that write, and starts the timeout after which the written messages count as received.
     /// A postman client (one that speaks exosphere's own protocol) is asked to confirm them instead.
     pub(super) fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
-        if let Some(writer) = self.writer_slot.take().and_then(|slot| slot.writer(cx)) {
-            self.feed.hub().set_writable(self.feed.key(), writer);
-        }
         if self.queued_pieces.is_empty()
             && std::mem::take(&mut self.has_unwritten_piece)
             && !self.dialect.is_postman()

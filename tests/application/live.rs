@@ -13,7 +13,6 @@ mod compiler;
 #[cfg(feature = "sim")]
 mod deploys;
 mod ephemeral;
-mod event_streams;
 mod extractors;
 #[cfg(feature = "sim")]
 mod limits;
@@ -128,8 +127,9 @@ impl Page {
 
     async fn ask(&mut self, content: &str) -> String {
         self.asked += 1;
-        let (key, frame) = question(self.asked, content);
-        self.socket.send(frame).await;
+        let key = format!("ask:00000000000000aa.{}", self.asked);
+        let envelope = STANDARD.encode([b"\xffexosphere\0", content.as_bytes()].concat());
+        self.socket.send(json!({ "id": key, "binary": envelope }).to_string()).await;
         key
     }
 
@@ -151,14 +151,6 @@ impl Page {
             self.skipped.extend(serde_json::from_str::<Value>(&self.socket.text().await));
         }
     }
-}
-
-/// Returns the key and the frame of a page's call or request.
-fn question(number: u32, content: &str) -> (String, String) {
-    let key = format!("ask:00000000000000aa.{number}");
-    let envelope = STANDARD.encode([b"\xffexosphere\0", content.as_bytes()].concat());
-    let frame = json!({ "id": key, "binary": envelope }).to_string();
-    (key, frame)
 }
 
 fn content_of(frame: &Value) -> Value {

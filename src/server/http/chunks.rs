@@ -2,7 +2,7 @@
 
 use std::{
     error::Error as StdError,
-    io, mem,
+    io,
     pin::Pin,
     task::{Context, Poll, ready},
 };
@@ -36,16 +36,7 @@ pub(super) struct Chunks<IO, B> {
     queue: WriteQueue,
     /// The bytes that the client has sent since the response began.
     pipelined: BytesMut,
-    progress: Progress,
-}
-
-#[derive(Debug)]
-enum Progress {
-    Open,
-    /// The final chunk is queued.
-    Over,
-    /// The body has failed, and [`Chunks::poll_write`] has yet to report that.
-    Failed(io::Error),
+    is_over: bool,
 }
 
 impl<IO, B> Chunks<IO, B>
@@ -54,13 +45,7 @@ where
     B: Body<Error: Into<Box<dyn StdError + Send + Sync>>> + Unpin,
 {
     pub(super) fn new(io: IO, pipelined: Bytes, body: B) -> Self {
-        Self {
-            io,
-            body,
-            queue: WriteQueue::default(),
-            pipelined: pipelined.into(),
-            progress: Progress::Open,
-        }
+        Self { io, body, queue: WriteQueue::default(), pipelined: pipelined.into(), is_over: false }
     }
 
     /// Returns the connection, and what the client has sent since the response began.
@@ -77,40 +62,17 @@ where
         loop {
             self.read_ahead(cx)?;
             ready!(self.queue.poll_flush(cx, &mut self.io))?;
-            match mem::replace(&mut self.progress, Progress::Over) {
-                Progress::Open => self.progress = Progress::Open,
-                Progress::Over => return Poll::Ready(Ok(())),
-                Progress::Failed(error) => return Poll::Ready(Err(error)),
+            if self.is_over {
+                return Poll::Ready(Ok(()));
             }
-            ready!(self.poll_fill(cx));
+            ready!(self.poll_fill(cx))?;
         }
-    }
-
-    /// Queues the body's next piece, if it has one. Returns false if work is left for `poll_write`.
-    pub(super) fn try_queue(&mut self, cx: &mut Context<'_>) -> bool {
-        if !self.is_waiting() {
-            return false;
-        }
-        let _ = self.poll_fill(cx);
-        true
-    }
-
-    /// Writes the queue. Returns false if work is left for `poll_write`.
-    pub(super) fn try_flush(&mut self, cx: &mut Context<'_>) -> bool {
-        matches!(self.queue.poll_flush(cx, &mut self.io), Poll::Ready(Ok(())))
-            && self.is_waiting()
-            && self.poll_fill(cx).is_pending()
-    }
-
-    /// Returns whether all is written, and the body goes on.
-    fn is_waiting(&self) -> bool {
-        self.queue.is_empty() && matches!(self.progress, Progress::Open)
     }
 
     /// Queues the next piece of the body, and the final chunk if that is certain to follow at once.
     /// The queue must be empty: a body treats the next poll as proof that its previous piece was
     /// sent.
-    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
                 Some(Ok(frame)) => {
@@ -118,16 +80,15 @@ where
                         self.push(data);
                     }
                 }
-                Some(Err(error)) => self.progress = Progress::Failed(io::Error::other(error)),
+                Some(Err(error)) => return Poll::Ready(Err(io::Error::other(error))),
                 None => {
                     self.queue.push(Bytes::from_static(END));
-                    self.progress = Progress::Over;
+                    self.is_over = true;
                 }
             }
-            let ends =
-                matches!(self.progress, Progress::Open) && self.body.size_hint().exact() == Some(0);
+            let ends = !self.is_over && self.body.size_hint().exact() == Some(0);
             if !ends || self.queue.waiting_bytes() > MAX_WAITING_BYTES {
-                return Poll::Ready(());
+                return Poll::Ready(Ok(()));
             }
         }
     }

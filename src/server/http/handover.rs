@@ -16,7 +16,7 @@ use http::{HeaderMap, Method, Request, Response, Version, header};
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
-use super::{BoxBody, BoxError, WriterSlot, watched::Activity};
+use super::{BoxBody, BoxError, watched::Activity};
 
 /// An extension that marks a response as long-running.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,6 @@ pub(super) struct LongBody {
     pub(super) body: BoxBody,
     /// True if the client may send another request on this connection.
     pub(super) is_kept: bool,
-    pub(super) writer_slot: Option<WriterSlot>,
 }
 
 impl Handover {
@@ -67,13 +66,12 @@ pub(super) struct HandoverBody {
 impl HandoverBody {
     /// Returns a body that hyper writes.
     pub(super) fn whole(body: BoxBody, handover: Arc<Handover>) -> Self {
-        let long_body = LongBody { body, is_kept: true, writer_slot: None };
-        Self { long_body: Some(long_body), handover, is_whole: true }
+        Self { long_body: Some(LongBody { body, is_kept: true }), handover, is_whole: true }
     }
 
     /// Returns a body that hyper hands over.
-    pub(super) fn handed_over(long_body: LongBody, handover: Arc<Handover>) -> Self {
-        Self { long_body: Some(long_body), handover, is_whole: false }
+    pub(super) fn handed_over(body: BoxBody, is_kept: bool, handover: Arc<Handover>) -> Self {
+        Self { long_body: Some(LongBody { body, is_kept }), handover, is_whole: false }
     }
 }
 

@@ -38,7 +38,7 @@ use super::{
     chunks::Chunks,
     drive,
     handover::{Handover, HandoverBody, LongBody, can_hand_over, can_hand_over_for, is_kept},
-    responses, shared_chunks,
+    responses,
     watched::{Activity, Watched},
 };
 use crate::{
@@ -102,12 +102,12 @@ pub(super) async fn serve(
                 return Some(over.map(drop));
             }
         };
-        let chunks = Chunks::new(io, pipelined, long_body.body);
-        let writing = shared_chunks::write(chunks, long_body.writer_slot);
-        (stream, unread) = match drive(Box::pin(writing).as_mut(), |_| {}, context).await? {
-            Ok(parts) => parts,
-            Err(error) => return Some(Err(error.into())),
-        };
+        let mut chunks = Chunks::new(io, pipelined, long_body.body);
+        let writing = poll_fn(|cx| chunks.poll_write(cx).map_err(Into::into));
+        if let Err(error) = drive(Pin::new(&mut { writing }), |_| {}, context).await? {
+            return Some(Err(error));
+        }
+        (stream, unread) = chunks.into_parts();
         if !long_body.is_kept || context.tasks.is_cancelled() {
             Box::pin(lingering_close(stream)).await;
             return Some(Ok(()));
@@ -158,10 +158,7 @@ fn with_handover(
             }
             Ok::<_, Infallible>(if allows_handover && can_hand_over(&response) {
                 let is_kept = is_kept_by_client && is_kept(response.headers());
-                let writer_slot = response.extensions_mut().remove();
-                response.map(|body| {
-                    HandoverBody::handed_over(LongBody { body, is_kept, writer_slot }, handover)
-                })
+                response.map(|body| HandoverBody::handed_over(body, is_kept, handover))
             } else {
                 response.map(|body| HandoverBody::whole(body, handover))
             })
