@@ -3,7 +3,7 @@
 /**
  * @typedef {{ sizes: number[], costs: number[], baselines: number[] }} Figures One cost and one baseline for each size.
  * @typedef {import("./run.mjs").Row & Partial<Figures> & { group?: string, error?: string }} RowResult
- * @typedef {import("./run.mjs").Goal & { result?: number, error?: string }} GoalResult
+ * @typedef {import("./run.mjs").Goal & { result?: number, least?: number, error?: string }} GoalResult
  */
 
 /** A cost may grow so many times faster than its work, because caches and noise do that too. */
@@ -28,9 +28,10 @@ export function rowLine(row) {
 }
 
 /** @type {(goal: GoalResult) => string} */
-export function goalLine({ name, result, most, unit, error }) {
+export function goalLine({ name, result, most, unit, floor, least, error }) {
   if (error !== undefined) return line([name, "", `at most ${most} ${unit}`, `**failed:** ${error}`]);
-  return line([name, `${rounded(result)} ${unit}`, `at most ${most} ${unit}`, result <= most ? "met" : "**missed**"]);
+  const remarks = [result <= most ? "met" : "**missed**", floor && `${floor.name}: ${rounded(least)} ${unit}`];
+  return line([name, `${rounded(result)} ${unit}`, `at most ${most} ${unit}`, remarks.filter(Boolean).join("; ")]);
 }
 
 /** @type {(rows: RowResult[], goals: GoalResult[]) => string} */

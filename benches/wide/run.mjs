@@ -43,6 +43,7 @@ import { Scene } from "./scene.mjs";
  * @property {number} size
  * @property {string} part
  * @property {number} most
+ * @property {{ name: string, part: string }} [floor] What does less, from the same measurement.
  * @property {string} unit
  */
 
@@ -129,9 +130,10 @@ async function runRow({ measure, part = "node", sizes: nominal, unit, against },
   return { sizes, costs, baselines };
 }
 
-/** @type {(goal: Goal, measured: ReturnType<typeof remembering>) => Promise<{ result: number }>} */
-async function runGoal({ measure, size, part }, measured) {
-  return { result: (await measured(measure, size))[part] };
+/** @type {(goal: Goal, measured: ReturnType<typeof remembering>) => Promise<{ result: number, least?: number }>} */
+async function runGoal({ measure, size, part, floor }, measured) {
+  const parts = await measured(measure, size);
+  return { result: parts[part], least: floor && parts[floor.part] };
 }
 
 /** @returns {(measure: Measure, size: number) => ReturnType<Measure>} Runs each measurement only once. */

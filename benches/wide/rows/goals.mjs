@@ -8,7 +8,11 @@ import { burst, calling, following, WRITES_A_SECOND } from "./clients.mjs";
 import { ROOM, script } from "./doors.mjs";
 import { MAP, siteWith } from "./states.mjs";
 
-/** @typedef {import("../run.mjs").Measure} Measure */
+/**
+ * @typedef {import("../run.mjs").Measure} Measure
+ * @typedef {import("../scene.mjs").Scene} Scene
+ * @typedef {import("../scene.mjs").Site} Site
+ */
 
 /** @type {Measure} Connected pages follow one map at once. One page alone first loads another map of that size. */
 async function crowd(scene, count) {
@@ -34,22 +38,39 @@ async function burstAgainstWindow(scene, count) {
   return { ratio: atOnce.thread / windowed.thread };
 }
 
+/** @typedef {(scene: Scene, site: Site, onHeard: () => void) => unknown} Listen */
+
+/** @type {(transport: string) => Listen} */
+const listenOver = (transport) => (scene, site, onHeard) => subscribe(scene.page(site, { transports: [transport] }), ROOM, onHeard);
+
+/** @type {Listen} Polls a bare axum route, until its server ends. */
+function pollPlainly(_, site, onHeard) {
+  const poll = () => void request(`${site.axum}/poll`).then(onHeard).then(poll, () => {});
+  poll();
+}
+
+/** @type {{ listen: Listen, job: string }[]} */
+const LISTENERS = [
+  ...["websocket", "sse", "long-polling"].map((transport) => ({ listen: listenOver(transport), job: "emit" })),
+  { listen: pollPlainly, job: "ring" },
+];
+
 /** @type {Measure} Each transport has a node of its own. They run at once, for long enough that rare confirmations count. */
 async function deliveries(scene, pages) {
-  const rooms = await Promise.all(["websocket", "sse", "long-polling"].map(async (transport) => {
+  const rooms = await Promise.all(LISTENERS.map(async ({ listen, job }) => {
     const site = await scene.site();
     const heard = new Tally();
-    await many(pages, () => subscribe(scene.page(site, { transports: [transport] }), ROOM, heard.add));
-    const emit = (/** @type {number} */ count) => heard.expect(count * pages, () => site.run("emit", { topic: ROOM, count, bytes: 120, pause_ms: 500 }));
-    return { site, emit };
+    await many(pages, () => listen(scene, site, heard.add));
+    return { site, heard, emit: (/** @type {number} */ count) => site.run(job, { topic: ROOM, count, bytes: 120, pause_ms: 500 }) };
   }));
-  const [websocket, sse, polls] = await Promise.all(rooms.map(async ({ site, emit }, index) => {
+  const [websocket, sse, polls, plainPolls] = await Promise.all(rooms.map(async ({ site, heard, emit }, index) => {
     // The nodes take turns, so that none meets the others' clients at work.
-    await sleep(index * 167);
+    await sleep(index * 125);
     await emit(6);
-    return (await once({ servers: [site.pid], clients: [] }, () => emit(26).then(() => 26 * pages))).node;
+    const before = heard.count;
+    return (await once({ servers: [site.pid], clients: [] }, () => emit(26).then(() => heard.count - before))).node;
   }));
-  return { sse: sse / websocket, polls: polls / websocket };
+  return { sse: sse / websocket, polls: polls / websocket, plainPolls: plainPolls / websocket };
 }
 
 /** @type {Measure} */
@@ -75,7 +96,15 @@ export const goals = [
   { name: "150 pages load one map of 10,000 keys: the node, for each further page", measure: crowd, size: 150, part: "further", most: 1, unit: "ms" },
   { name: "a page makes 5,000 calls at once, against 32 under way", measure: burstAgainstWindow, size: 5000, part: "ratio", most: 1.5, unit: "times" },
   { name: "100 pages hear events over SSE, against WebSockets", measure: deliveries, size: 100, part: "sse", most: 1.5, unit: "times" },
-  { name: "100 pages hear events over polls, against WebSockets", measure: deliveries, size: 100, part: "polls", most: 2.5, unit: "times" },
+  {
+    name: "100 pages hear events over polls, against WebSockets",
+    measure: deliveries,
+    size: 100,
+    part: "polls",
+    most: 2.5,
+    unit: "times",
+    floor: { name: "a bare axum route that answers polls", part: "plainPolls" },
+  },
   { name: "a page sends 500 KB: its main thread", measure: largeCall, size: 500_000, part: "ms", most: 10, unit: "ms" },
   { name: "Rust follows 10,000 keys, with 20 writes a second", measure: shareOfCore("rust"), size: 10_000, most: 1, ...MAP_WRITES },
   { name: "Rust follows 100,000 keys, with 20 writes a second", measure: shareOfCore("rust"), size: 100_000, most: 1, ...MAP_WRITES },

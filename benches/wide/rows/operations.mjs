@@ -126,9 +126,10 @@ async function besideCrowd(scene, sessions) {
     pages.push(scene.page(site, { onState: (/** @type {string} */ state) => state === "connected" && resolve(null) }));
   })));
   costs.subscribe = await each(() => inTurn(async (index) => channels.push(await subscribe(pages[index], `/room/pair-${index >> 1}`))));
-  // A page leaves a topic up to a second after `unsubscribe`. It takes many to outweigh the crowd's own cost in that time.
+  // A page leaves a topic up to a second after `unsubscribe`. The crowd's own cost in that time does not count.
   channels.push(...(await many(2000, (index) => subscribe(pages[index % 50], `/room/more-${index}`))));
-  costs.unsubscribe = await each(() => sleep(1100, channels.map((channel) => channel.unsubscribe())));
+  const ownCost = await each(() => sleep(1100, channels));
+  costs.unsubscribe = (await each(() => sleep(1100, channels.map((channel) => channel.unsubscribe())))) - ownCost;
   costs.close = await each(async () => sleep(100, await inTurn((index) => pages[index].close())));
   return costs;
 }

@@ -14,6 +14,7 @@ use exosphere::{
 };
 use serde::{Deserialize, Serialize};
 use sqlx::PgPool;
+use tokio::sync::Notify;
 
 use crate::Outcome;
 
@@ -144,6 +145,14 @@ pub(crate) fn text(offset: usize, bytes: usize) -> &'static str {
         iter::successors(Some(1), next).map(letter).take(2 << 20).collect()
     });
     &WORDS[offset % (1 << 20)..][..bytes]
+}
+
+pub(crate) static PLAIN_POLLS: Notify = Notify::const_new();
+
+/// Answers a long poll at the least cost: without a sign-in, a session or a position.
+pub(crate) async fn plain_poll() -> &'static str {
+    PLAIN_POLLS.notified().await;
+    text(0, 120)
 }
 
 /// Returns the rows that the shared state and the axum route serve.

@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use crate::{
     Outcome,
-    app::{Row, SAID, TABLE, key, lock_plain_rows, text},
+    app::{PLAIN_POLLS, Row, SAID, TABLE, key, lock_plain_rows, text},
 };
 
 #[derive(Deserialize)]
@@ -28,7 +28,7 @@ pub(crate) struct Job {
     /// The length of an event or of a stream's chunk.
     #[serde(default)]
     bytes: usize,
-    /// The pause after each write of `Trickle` and `Emit`.
+    /// The pause after each write of `Trickle`, `Emit` and `Ring`.
     #[serde(default)]
     pause_ms: u64,
 }
@@ -50,6 +50,8 @@ enum Kind {
     Changes,
     /// Emits `count` events.
     Emit,
+    /// Answers the waiting polls of the axum route, `count` times.
+    Ring,
     /// Writes a stream of `count` chunks.
     Stream,
     /// Makes the shared state and the axum route serve `count` rows.
@@ -68,6 +70,13 @@ pub(crate) async fn run(node: &Node, job: Job) -> Outcome {
                 Outcome::Ok(())
             };
             node.cluster().batch(emit_all).await
+        }
+        Kind::Ring => {
+            for _ in 0..job.count {
+                PLAIN_POLLS.notify_waiters();
+                job.pause().await;
+            }
+            Ok(())
         }
         Kind::Stream => {
             let mut writer = topic.stream("text")?.start().await?;

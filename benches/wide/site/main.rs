@@ -9,7 +9,12 @@ mod app;
 mod client;
 mod jobs;
 
-use std::{error::Error, net::TcpListener, path::PathBuf};
+use std::{
+    error::Error,
+    io::{Write, stdout},
+    net::TcpListener,
+    path::PathBuf,
+};
 
 use axum::{
     Json, Router,
@@ -106,7 +111,8 @@ async fn listen(node: &Node, options: Options) -> Outcome<Value> {
 
     let routes = Router::new()
         .route("/echo", post(async |Json(call): Json<(String, String)>| Json(call.1)))
-        .route("/rows", get(async || Json(app::plain_rows())));
+        .route("/rows", get(async || Json(app::plain_rows())))
+        .route("/poll", get(app::plain_poll));
     let control = Control::new().token("bench", Role::Admin, options.token);
     let node = node.clone();
     tokio::spawn(pages.into_future());
@@ -120,7 +126,10 @@ async fn answer_jobs<J: DeserializeOwned>(mut run: impl AsyncFnMut(J) -> Outcome
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
         let error = run(serde_json::from_str(&line)?).await.err();
-        println!("{}", json!({ "error": error.map(|error| error.to_string()) }));
+        let answer = json!({ "error": error.map(|error| error.to_string()) });
+        if writeln!(stdout(), "{answer}").is_err() {
+            break; // The harness has ended the row.
+        }
     }
     Ok(())
 }
