@@ -21,6 +21,9 @@ use exosphere::{Close, CloseCode, History, Node, live::*};
 use serde::Serialize;
 use tracing_subscriber::EnvFilter;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The most users that one post notifies.
 const MAX_MENTIONS: usize = 10;
 

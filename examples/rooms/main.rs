@@ -1,5 +1,5 @@
-//! The program of the README, which `benches/side-by-side` measures. The variables of `docs/settings.md` set its
-//! address, its cluster and its metrics.
+//! The program of the README with the system's allocator, which `benches/side-by-side` measures. The variables of
+//! `docs/settings.md` set its address, its cluster and its metrics.
 
 use axum::{Router, response::Html, routing::get};
 use exosphere::live::*;

@@ -154,6 +154,11 @@ fn the_program_and_the_page_of_the_readme_are_the_example_rooms() {
     let readme = include_str!("../../README.md");
     let (_comment, program) =
         include_str!("../../examples/rooms/main.rs").split_once("\n\n").unwrap();
+    // The example is the ordinary build that benchmarks measure, so it keeps the system's allocator.
+    let allocator =
+        "#[global_allocator]\nstatic ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;\n\n";
+    assert!(include_str!("../../examples/notifications/main.rs").contains(allocator));
+    let program = program.replace("#[tokio::main]", &format!("{allocator}#[tokio::main]"));
     let page = include_str!("../../examples/rooms/page.html");
     assert!(readme.contains(&format!("```rust,ignore\n{program}```")));
     assert!(readme.contains(&format!("```html\n{page}```")));

@@ -38,7 +38,7 @@ async function burstAgainstWindow(scene, count) {
   return { ratio: atOnce.thread / windowed.thread };
 }
 
-/** @typedef {(scene: Scene, site: Site, onHeard: () => void) => unknown} Listen */
+/** @typedef {(scene: Scene, site: Site, onHeard: () => void) => Promise<unknown> | void} Listen */
 
 /** @type {(transport: string) => Listen} */
 const listenOver = (transport) => (scene, site, onHeard) => subscribe(scene.page(site, { transports: [transport] }), ROOM, onHeard);

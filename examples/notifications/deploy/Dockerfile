@@ -8,6 +8,8 @@
 FROM rust:1.100-trixie AS build
 WORKDIR /source
 COPY . .
+# Slower to build, and faster to run. The program also has mimalloc as its allocator.
+ENV CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_DEBUG=false
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/source/target \
     cargo build --release --locked --example notifications \
