@@ -210,18 +210,10 @@ async fn a_node_whose_work_piles_up_on_its_way_to_the_database_yields_only_to_a_
         let health = async |at: usize| get(nodes[at].tower.http, "/healthz").await.status;
 
         // One user's queries run one at a time here, and each takes over a second.
-        within(TIMEOUT, "the first node has decided", async {
-            loop {
-                let answers = join_all((0..9).map(|_| list.query::<()>("chat", 5))).await;
-                assert!(answers.iter().all(std::result::Result::is_ok), "{answers:?}");
-                let found = [health(0).await, health(1).await];
-                if found == [status, 200] {
-                    break;
-                }
-                assert_eq!(found, [200, 200]);
-            }
-        })
-        .await;
+        let answers = join_all((0..9).map(|_| list.query::<()>("chat", 5))).await;
+
+        assert!(answers.iter().all(std::result::Result::is_ok), "{answers:?}");
+        assert_eq!([health(0).await, health(1).await], [status, 200]);
         honest::names(&nodes[0].tower.node, "the way to the database is slow").await;
         nodes[0].cable.delay(Duration::ZERO);
         honest::calms_down(&nodes[0].tower.node).await;
