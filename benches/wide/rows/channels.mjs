@@ -1,7 +1,7 @@
 // What a channel does besides a call: other kinds of event, history, large rooms and presence. The figure is the node's time.
 
 import { many, subscribe, Tally, text } from "../scene.mjs";
-import { BYTES, PEER_WARM_UP_MS, RECOVERABLE, ROOM, script, SOCKET_IO, socketIo, startSocketIo, through, timeRoom, TUNED } from "./doors.mjs";
+import { BYTES, PEER_WARM_UP_MS, ROOM, script, SOCKET_IO, socketIo, startSocketIo, through, timeRoom, TUNED } from "./doors.mjs";
 
 /** @typedef {import("../run.mjs").Measure} Measure */
 
@@ -77,7 +77,7 @@ const MEMBERS = { sizes: [40, 400], unit: "members", work: /** @type {const} */ 
 /** @type {import("../run.mjs").Row[]} */
 export const channels = [
   { name: "ephemeral call and event", ...BYTES, sizes: [120, 3000, 30_000], measure: through(ephemeral), against: SOCKET_IO },
-  { name: "call with an event to an inbox", ...BYTES, measure: toUser("notify"), ...RECOVERABLE },
+  { name: "call with an event to an inbox", ...BYTES, measure: toUser("notify"), against: SOCKET_IO },
   { name: "call that asks a device", ...BYTES, measure: toUser("ask"), against: TUNED },
   { name: "visit that subscribes to a history and asks for none", ...EVENTS, part: "none" },
   { name: "visit that subscribes with 50 events of a history", ...EVENTS, part: "fifty" },

@@ -124,17 +124,16 @@ export const SOCKET_IO = {
 /** @type {Baseline} */
 export const AXUM_ECHO = { kind: "peer", name: "axum route", measure: echoing(async (_, site) => (said) => request(`${site.axum}/echo`, ["echo", said])) };
 
-export const RECOVERABLE = { against: SOCKET_IO, reason: "the node keeps a long event for a client that reconnects, and the peer does not" };
 const BY_REQUESTS = { against: SOCKET_IO, reason: "each message is a request that signs in, and the peer's is a frame" };
 const GUARDED = { against: AXUM_ECHO, reason: "the route has no sign-in and no guard" };
 
 /** @type {(nodes: number) => { name: string, measure: Measure, against: Baseline, reason?: string }[]} */
 const doorsOf = (nodes) => [
-  { name: "script, WebSocket", measure: through(script(), nodes), ...RECOVERABLE },
+  { name: "script, WebSocket", measure: through(script(), nodes), against: SOCKET_IO },
   { name: "script, SSE", measure: through(script({ transports: ["sse"] }), nodes), ...BY_REQUESTS },
   { name: "script, polls", measure: through(script({ transports: ["long-polling"] }), nodes), ...BY_REQUESTS },
-  { name: "Rust client", measure: byRust("say", nodes), ...RECOVERABLE },
-  { name: "socket.io-client", measure: through(socketIo(), nodes), ...RECOVERABLE },
+  { name: "Rust client", measure: byRust("say", nodes), against: SOCKET_IO },
+  { name: "socket.io-client", measure: through(socketIo(), nodes), against: SOCKET_IO },
   { name: "gRPC `Send`", measure: through(grpc, nodes), ...BY_REQUESTS },
   { name: "plain POST", measure: through(sendingBy((site, said) => request(site.url + ROOM, ["say", said])), nodes), ...BY_REQUESTS },
   {

@@ -68,7 +68,10 @@ async function deliveries(scene, pages) {
     await sleep(index * 125);
     await emit(6);
     const before = heard.count;
-    return (await once({ servers: [site.pid], clients: [] }, () => emit(26).then(() => heard.count - before))).node;
+    const { node } = await once({ servers: [site.pid], clients: [] }, () => emit(26).then(() => heard.count - before));
+    // A bare poll misses what comes between two requests, but a page must hear all.
+    if (LISTENERS[index].job === "emit") await scene.until(() => heard.count === (6 + 26) * pages);
+    return node;
   }));
   return { sse: sse / websocket, polls: polls / websocket, plainPolls: plainPolls / websocket };
 }
